@@ -355,6 +355,8 @@ mod tests {
 
     #[test]
     fn messages_keep_their_layouts() {
-        assert_layouts("actors", PROTOCOL_VERSION, [layout_of::<super::Gossip>()]);
+        use crate::node::snapshots::wire::{SnapshotRequest, SnapshotResponse};
+        let layouts = [layout_of::<super::Gossip>(), layout_of::<SnapshotRequest>(), layout_of::<SnapshotResponse>()];
+        assert_layouts("actors", PROTOCOL_VERSION, layouts);
     }
 }

@@ -147,7 +147,7 @@ async fn value_once_restored(node: &Node, name: &str) -> u64 {
 async fn the_only_node_restores_its_actors_or_says_why_not() {
     let machine = Machine::new("a", NodeRole::Auto);
     let node = machine.start(&[]).await;
-    for (name, value) in [("intact", 70), ("damaged", 71), ("lost", 72), ("undecodable", UNDECODABLE)] {
+    for (name, value) in [("intact", 70), ("damaged", 71), ("lost", 80), ("undecodable", UNDECODABLE)] {
         spawn_with(&node, name, value).await;
     }
     with_timeout(node.shutdown()).await;
@@ -156,7 +156,7 @@ async fn the_only_node_restores_its_actors_or_says_why_not() {
     let mut bytes = intact_bytes.clone();
     bytes[intact_bytes.len() - 5] += 1;
     fs::write(&damaged, bytes).unwrap();
-    fs::remove_file(machine.file_with(72).unwrap()).unwrap();
+    fs::remove_file(machine.file_with(80).unwrap()).unwrap();
 
     let node = machine.start(&[]).await;
     assert_eq!(outcome(&node, "intact").await, Ok(70));

@@ -18,7 +18,7 @@ mod loading;
 mod replicator;
 mod server;
 mod store;
-mod wire;
+pub(super) mod wire;
 
 pub(crate) use self::client::SnapshotClient;
 pub(crate) use self::replicator::{ActorSnapshot, Replicator};

@@ -19,6 +19,8 @@ use super::wire::{SnapshotRecord, SnapshotRequest};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The time until a failed request is repeated, if there is no new snapshot.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The longest time between two attempts to raise the floor. The first is [`CHECK_INTERVAL`].
+const FLOOR_BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// The longest time that an actor's start waits for the keepers and the ledger.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 /// With fewer other keepers on disks, the caches of other nodes get the snapshot as well.
@@ -53,6 +55,7 @@ pub(crate) struct Replicator<'a> {
     /// The voters at the time when this incarnation last raised the floor.
     floor_voters: Option<Vec<NodeId>>,
     floor_retry_at: Instant,
+    floor_backoff: Duration,
 }
 
 impl<'a> Replicator<'a> {
@@ -76,6 +79,7 @@ impl<'a> Replicator<'a> {
             retry_at: Instant::now(),
             floor_voters: None,
             floor_retry_at: Instant::now(),
+            floor_backoff: CHECK_INTERVAL,
         };
         // After a timeout, `run` continues.
         let _ = timeout(START_TIMEOUT, replicator.step()).await;
@@ -108,11 +112,12 @@ impl<'a> Replicator<'a> {
         if self.replicate(false).await && voters != self.floor_voters && Instant::now() >= self.floor_retry_at {
             let request = SnapshotRequest::RaiseFloor { name: self.name.to_owned(), version: self.version };
             match self.client.ask_leader(request).await {
-                Ok(_) => self.floor_voters = voters,
+                Ok(_) => (self.floor_voters, self.floor_backoff) = (voters, CHECK_INTERVAL),
                 Err(error) => {
                     // The ledger takes no floors while a node of protocol 10 is left.
                     tracing::debug!(actor = self.name, %error, "the leader did not record a snapshot's version");
-                    self.floor_retry_at = Instant::now() + RETRY_INTERVAL;
+                    self.floor_retry_at = Instant::now() + self.floor_backoff;
+                    self.floor_backoff = (2 * self.floor_backoff).min(FLOOR_BACKOFF_MAX);
                 }
             }
         }

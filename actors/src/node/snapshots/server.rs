@@ -180,7 +180,10 @@ impl SnapshotServer {
                 if applied.changed().await.is_err() {
                     return;
                 }
-            } else if let Ok(SnapshotResponse::Specs(specs)) = self.client.ask_leader(SnapshotRequest::Specs).await {
+            } else if let Some((_, leader)) = member.leader()
+                // Only the leader of this quorum counts: the node may have joined another cluster by mistake.
+                && let Ok(SnapshotResponse::Specs(specs)) = self.client.links.ask(leader, SnapshotRequest::Specs).await
+            {
                 let spawned: HashSet<u64> = specs.into_iter().collect();
                 for spec in unknown.into_iter().filter(|spec| !spawned.contains(spec)) {
                     self.store.delete(spec).await;
