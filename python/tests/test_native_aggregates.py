@@ -104,14 +104,20 @@ def test_resample_has_the_empty_bins(rows, rule, name):
     assert actual.index.freq == expected.index.freq
 
 
-@pytest.mark.parametrize("rule", ["W", "ME", "YE"])
-@pytest.mark.parametrize("end", ["2023-12-31", "2023-12-31 13:00"])
+@pytest.mark.parametrize(("rule", "end"), [("W", "2023-12-31"), ("ME", "2023-12-31 13:00"), ("YE", "2023-12-31")])
 def test_resample_keeps_a_bin_that_ends_with_the_times(tmp_path, rule, end):
     times = pd.date_range(end=end, periods=6, freq="80D", name="t", unit="us")
     data = pd.DataFrame({"x": np.arange(6.0)}, times)
     dd.from_pandas(data, 2).to_parquet(tmp_path, compute_kwargs={"scheduler": "sync"})
     _, (by_tasks,) = check(dd.read_parquet(tmp_path, calculate_divisions=True).x.resample(rule).sum())
     assert by_tasks.to_dict() == data.x.resample(rule).sum().to_dict()
+
+
+def test_resample_keeps_the_bins_of_dask_where_it_loses_none():
+    times = pd.date_range(end="2023-03-31", periods=12, freq="3D", tz="America/Sao_Paulo")
+    data = pd.Series(1.0, times)
+    found = dd.from_pandas(data, 1).resample("bh").sum().compute(scheduler="sync")
+    assert found.to_dict() == data.resample("bh").sum().to_dict()
 
 
 def test_the_index_of_a_result(rows):

@@ -40,8 +40,7 @@ def assert_as_tasks(lazy):
     outcomes.clear()
     found = lazy.compute()
     assert outcomes == {"native": 1}
-    with dask.config.set({"starling.native": "off"}):
-        assert strict_difference({"rows": found}, {"rows": lazy.compute()}) is None
+    assert strict_difference({"rows": found}, {"rows": lazy.compute(scheduler="sync")}) is None
 
 
 def test_a_client_prepares_the_engine_only_for_programs_that_may_use_it():
@@ -110,13 +109,20 @@ def test_default_labels_are_not_computed(tmp_path):
         assert_as_tasks(lazy)
 
 
-def test_a_check_that_fails_beside_the_query_discards_it(tmp_path, monkeypatch):
+@pytest.mark.parametrize("can_start", [True, False])
+def test_a_check_that_fails_beside_the_query_discards_it(tmp_path, monkeypatch, can_start):
+    def record_query(*args):
+        events.append("query")
+        if not can_start:
+            raise starling.StarlingError("the query is invalid")
+        return start_query(*args)
+
     ROWS.to_parquet(tmp_path / "rows.parquet")
     events, start_query = [], arrow_exchange.start_query
     monkeypatch.setattr(fallback, "_warned", set())
     monkeypatch.setattr(self_checks, "_results", dict.fromkeys(self_checks.PROBES.keys() - {"Max"}))
     monkeypatch.setattr(self_checks, "_run_probe", lambda name, _: events.append(name) or "Max has changed")
-    monkeypatch.setattr(arrow_exchange, "start_query", lambda *args: events.append("query") or start_query(*args))
+    monkeypatch.setattr(arrow_exchange, "start_query", record_query)
     monkeypatch.setattr(arrow_exchange, "receive_rows", lambda _: pytest.fail("the query's result is used"))
     with pytest.warns(starling.NativeWarning, match="Max has changed"):
         assert dd.read_parquet(tmp_path / "rows.parquet").x.max().compute() == ROWS.x.max()

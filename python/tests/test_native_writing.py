@@ -13,6 +13,7 @@ from frame_sources import make_sources
 from pandas.testing import assert_frame_equal
 
 import starling
+from starling._frames import writing
 from starling._frames.compute import outcomes
 
 pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
@@ -104,6 +105,17 @@ def test_tasks_write_only_the_files_that_the_engine_refuses(tmp_path, rows, by_e
     writers = [pq.read_metadata(path).created_by for path in sorted((tmp_path / "out").iterdir())]
     assert [number for number, writer in enumerate(writers) if "parquet-cpp" not in writer] == by_engine
     assert outcomes == {"native": 1}
+
+
+def test_a_late_query_cannot_replace_the_file_of_a_task(tmp_path, monkeypatch):
+    def write_and_truncate(client, write, folder, numbers):
+        write_by_tasks(client, write, folder, numbers)
+        open(os.path.join(folder, "1"), "w").close()
+
+    write_by_tasks = writing._write_by_tasks
+    monkeypatch.setattr(writing, "_write_by_tasks", write_and_truncate)
+    read_rows(tmp_path, ["0,a", "1"]).to_parquet(tmp_path / "out", write_index=False)
+    assert (pd.read_parquet(tmp_path / "out").n.tolist(), outcomes) == ([0, 1], {"native": 1})
 
 
 def test_a_failed_write_leaves_no_files(tmp_path):

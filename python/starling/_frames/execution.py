@@ -135,7 +135,7 @@ def _run_plan(client: Client, plan: Plan) -> list[Expr]:
         except ClusterLost:
             raise
         except StarlingError as error:
-            if _record_failure(plan, error):
+            if any(map(find_change, plan.postponed_checks)) or _record_failure(plan, error):
                 outcome = set()
             elif switch_reader(plan.translator, run.names, error):
                 continue

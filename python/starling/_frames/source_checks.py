@@ -1,7 +1,7 @@
 """Finds what a plan has had to assume about its sources: unknown categories, and the dtypes of users' functions.
 
 A finding that the plan lacks is recorded, and raises `PlanOutdated`. The next plan takes over the partitions, so no
-source is read twice, and no function runs twice.
+function runs twice. A source is read again only if that plan is the first to need Dask's optimizer.
 """
 
 from __future__ import annotations

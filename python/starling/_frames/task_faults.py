@@ -84,9 +84,11 @@ def resample_divisions(find_divisions: Any, expr: Expr) -> tuple[tuple[Any, ...]
     inputs, outputs = find_divisions(expr)
     options = options_of(expr)
     has_arguments = any(value is not None for value in (options.get("kwargs") or {}).values())
-    if has_arguments or not is_pandas(expr) or pd.tseries.frequencies.to_offset(options["rule"]).n != 1:
+    offset = pd.tseries.frequencies.to_offset(options["rule"])
+    may_lose_bin = len(inputs) == 1 or pd.Grouper(freq=offset).closed == "right"
+    if has_arguments or not is_pandas(expr) or offset.n != 1 or not may_lose_bin:
         return inputs, outputs
-    last = pd.Series(0, [expr.frame.divisions[-1]]).resample(options["rule"]).count().index[0]
+    last = pd.Series(0, [expr.frame.divisions[-1]]).resample(offset).count().index[0]
     if (len(inputs) == len(outputs) > 1 and outputs[-1] == last) or not may_adjust(expr, "last bin of resample"):
         return inputs, outputs
     inputs = inputs if len(inputs) > 1 else inputs * 2

@@ -44,6 +44,8 @@ _QUERIES_PER_THREAD: Final = 2
 """Limits concurrency, since each file's rows are buffered in memory until they are written."""
 _REFUSALS_MAX: Final = 2
 """If the engine has refused this many more files than it has written, tasks write the rest."""
+_TASK_FILE: Final = "task-{}"
+"""A task's file never has the name of a query's, since a cancelled query may still create that."""
 
 
 class PartlyWritten(OSError):
@@ -153,8 +155,8 @@ def require_fixed_dtypes(translate: Translator, names: Collection[str]) -> None:
 
 def run_write(client: Client, write: WritePlan) -> None:
     """Dask's own task writes each partition of CSV that the engine refuses."""
-    count, written = len(write.files), set[int]()
-    with temporary_folder(write.target.folder, list(write.files)) as folder:
+    written, remaining = set[int](), set[int]()
+    with temporary_folder(write.target.folder, list(write.files), remaining) as folder:
         queries = (_query_of(write, numbers) for numbers in write.files.values())
         for number, error in write_files(client, write.target, folder, queries):
             if error is None:
@@ -165,8 +167,9 @@ def run_write(client: Client, write: WritePlan) -> None:
             logger.info("a Python task writes partition %d, since the engine has refused it: %s", number, error)
             if number + 1 - len(written) > len(written) + _REFUSALS_MAX:
                 break
-        if len(written) < count:
-            _write_by_tasks(client, write, folder, [number for number in range(count) if number not in written])
+        remaining.update(set(range(len(write.files))) - written)
+        if remaining:
+            _write_by_tasks(client, write, folder, sorted(remaining))
 
 
 def _query_of(write: WritePlan, numbers: list[int]) -> Query:
@@ -204,26 +207,25 @@ def write_files(
 
 
 def _write_by_tasks(client: Client, write: WritePlan, folder: str, numbers: list[int]) -> None:
-    # A cancelled query may still have its file open.
-    changes = {"path": folder, "name_function": "task-{}".format, "offset": 0}
+    changes = {"path": folder, "name_function": _TASK_FILE.format, "offset": 0}
     graph = write.expr.substitute_parameters(changes).optimize(fuse=False).frame.optimize()
     keys = graph.__dask_keys__()
     futures = client.get(graph.__dask_graph__(), [keys[number] for number in numbers], sync=False)
-    for number, future in zip(numbers, futures, strict=True):
+    for future in futures:
         if error := future.exception():
             raise ReadError(error)
-        os.replace(os.path.join(folder, f"task-{number}"), os.path.join(folder, str(number)))
 
 
 @contextlib.contextmanager
-def temporary_folder(parent: str, names: Sequence[str]) -> Iterator[str]:
+def temporary_folder(parent: str, names: Sequence[str], by_tasks: Collection[int] = ()) -> Iterator[str]:
     """A folder for files that are named by their numbers. They get their `names` in `parent` once all are complete, so
-    tasks can take over after a failure."""
+    tasks can take over after a failure. By then, `by_tasks` must have the numbers of the files that tasks wrote."""
     folder = os.path.join(parent, f".starling-{uuid.uuid4().hex}")
     os.mkdir(folder)
     try:
         yield folder
-        temp_paths = [os.path.join(folder, str(number)) for number in range(len(names))]
+        temp_names = (_TASK_FILE.format(i) if i in by_tasks else str(i) for i in range(len(names)))
+        temp_paths = [os.path.join(folder, name) for name in temp_names]
         _publish(temp_paths, [os.path.join(parent, name) for name in names])
     finally:
         shutil.rmtree(folder, ignore_errors=True)
