@@ -48,12 +48,11 @@ fn start_on(arbiter: ArbiterHandle, start_actor: Box<dyn FnOnce() + Send>) {
 
 async fn run_until_unused(start_actor: Box<dyn FnOnce() + Send>) {
     let arbiter = Arbiter::current();
-    // Tasks that come through an `ArbiterHandle` run outside the nested set. Only the handle's debug output shows the
-    // number of its clones and of the commands so far. While it differs from this one, the arbiter may be in use.
-    let unused = format!("{arbiter:?}");
+    let unused = describe_unused(&arbiter).await;
     let tasks = LocalSet::new();
     tasks.spawn_local(async move { start_actor() });
     tasks.await;
+    let Some(unused) = unused else { return };
     let mut interval = CHECK_INTERVAL_MIN;
     loop {
         sleep(interval).await;
@@ -63,4 +62,20 @@ async fn run_until_unused(start_actor: Box<dyn FnOnce() + Send>) {
         }
         interval = (2 * interval).min(CHECK_INTERVAL_MAX);
     }
+}
+
+/// The debug output of a handle that nobody else has used.
+///
+/// Tasks that come through an `ArbiterHandle` run outside the nested set. Only this output shows the number of the
+/// handle's clones and of its commands so far. That is no promise of actix or tokio, so it is checked: with `None`, the
+/// output misses either, and the thread must stay.
+async fn describe_unused(arbiter: &ArbiterHandle) -> Option<String> {
+    let before_command = format!("{arbiter:?}");
+    let (command, executed) = oneshot::channel::<()>();
+    arbiter.spawn_fn(move || drop(command));
+    // The sender sends nothing.
+    let _ = executed.await;
+    let with_clone = format!("{:?}", arbiter.clone());
+    let unused = format!("{arbiter:?}");
+    (unused != before_command && unused != with_clone).then_some(unused)
 }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use starling_core::directory::{ActorSpec, Directory, Effects, Event, FromNode, LinkId, ToNode};
+use starling_core::directory::{ActorSpec, Directory, Effects, Event, FromNode, HeldName, LinkId, ToNode};
 use starling_core::ids::{NodeId, Term, Time};
 use starling_core::ledger::Entry;
 use starling_runtime::inbox::Inbox;
@@ -120,6 +120,20 @@ impl DirectoryActor {
         }
     }
 
+    /// Stops the reported actors of which a later incarnation has stored a snapshot, and removes them from the report.
+    /// Their state is outdated, and the voters would refuse all their snapshots.
+    fn stop_superseded_actors(&mut self, link: LinkId, names: &mut Vec<HeldName>) {
+        let Some(leader_state) = &self.leader_state else { return };
+        let ledger = leader_state.term.quorum.ledger();
+        let is_superseded = |reported: &mut HeldName| {
+            let versions = reported.spawned.zip(ledger.snapshot_floor(&reported.name));
+            versions.is_some_and(|((spec, incarnation), floor)| spec == floor.spec && incarnation < floor.incarnation)
+        };
+        for HeldName { name, actor, .. } in names.extract_if(.., is_superseded) {
+            self.effects.to_nodes.push((link, ToNode::Stop { name, actor, is_over: false }));
+        }
+    }
+
     fn drop_link(&mut self, link: LinkId) {
         if let Some(outbox) = self.links.remove(&link) {
             outbox.close();
@@ -184,7 +198,10 @@ impl NodeActor for DirectoryActor {
                 }
             }
             DirectoryInput::FromNode { link, messages } => {
-                for message in messages {
+                for mut message in messages {
+                    if let FromNode::Names { names, .. } = &mut message {
+                        self.stop_superseded_actors(link, names);
+                    }
                     self.event(Event::FromNode { link, message });
                 }
             }

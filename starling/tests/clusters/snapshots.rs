@@ -12,6 +12,7 @@ use starling::{
     ActorEnv, ActorState, ActorsError, BoxError, DataDir, Node, NodeConfig, NodeRole, Placement, RemoteActor,
     RemoteError, RemoteMessage, Restart, Snapshot,
 };
+use tokio::sync::Notify;
 
 use crate::common::{eventually, node, with_timeout};
 
@@ -80,6 +81,23 @@ macro_rules! register {
 
 register!(Hourly, Duration::from_secs(3_600));
 register!(Frequent, Duration::from_millis(20));
+
+/// Keeps the actor from ending for a while.
+#[derive(Serialize, Deserialize, Message, RemoteMessage)]
+#[rtype(result = "()")]
+#[remote(Hourly)]
+struct Block;
+
+static HAS_BLOCKED: Notify = Notify::const_new();
+
+impl Handler<Block> for Hourly {
+    type Result = ();
+
+    fn handle(&mut self, _: Block, _: &mut Context<Hourly>) {
+        HAS_BLOCKED.notify_one();
+        std::thread::sleep(Duration::from_millis(500));
+    }
+}
 
 /// The address and the data directory of a voter, which outlive its node.
 struct Machine {
@@ -252,6 +270,39 @@ async fn an_older_snapshot_is_used_only_on_request_while_a_voter_is_absent() {
     assert_eq!(value_once_restored(&a, "awaited").await, 2);
     // The voter that was absent deletes the file of the stopped actor, too.
     eventually(async || machines.iter().all(|machine| machine.files().len() == 1).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_incarnation_that_returns_after_a_later_one_is_stopped() {
+    let machine = Machine::new("scheduler", NodeRole::Scheduler);
+    let scheduler = machine.start(&[]).await;
+    let service = node(NodeRole::Service, "service", &scheduler.listen_addrs()).await;
+    let spawn = service.spawn::<Hourly>("register", ()).placement(Placement::Node("service".to_owned()));
+    with_timeout(with_timeout(spawn).await.unwrap().send(Set(Some(70)))).await.unwrap();
+    with_timeout(service.shutdown()).await;
+    let spec = with_timeout(scheduler.actors().latest_snapshot_of("register")).await.unwrap().version.spec;
+
+    // This node was cut off while it ran the actor, and reports it over its next link to a leader.
+    let returning = node(NodeRole::Service, "returning", &scheduler.listen_addrs()).await;
+    let outdated = returning.start_actor(|_| Hourly(1)).unwrap();
+    returning.actors().host("register", outdated, spec, Version::default().incarnation).unwrap();
+    with_timeout(scheduler.shutdown()).await;
+    let scheduler = machine.start(&returning.listen_addrs()).await;
+    eventually(async || returning.actors().held_names().is_empty().then_some(())).await;
+
+    let service = node(NodeRole::Service, "service", &scheduler.listen_addrs()).await;
+    assert_eq!(outcome(&service, "register").await, Ok(70));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_waits_for_the_earlier_actor_of_its_name() {
+    let node = node(NodeRole::Auto, "a", &[]).await;
+    spawn_with(&node, "register", 70).await;
+    let addr = with_timeout(node.lookup::<Hourly>("register")).await.unwrap();
+    with_timeout(addr.tell(Block)).await.unwrap();
+    with_timeout(HAS_BLOCKED.notified()).await;
+    with_timeout(node.stop_actor("register")).await.unwrap();
+    spawn_with(&node, "register", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

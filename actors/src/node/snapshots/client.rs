@@ -22,7 +22,7 @@ pub(crate) struct SnapshotClient {
     pub(super) mesh: Mesh,
     pub(super) actors: Actors,
     pub(super) links: SnapshotLinks,
-    leaders: Leaders,
+    pub(super) leaders: Leaders,
     /// The voters that a leader has last reported.
     voters: Mutex<Vec<NodeId>>,
     /// The number of the last flush.

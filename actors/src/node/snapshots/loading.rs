@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join;
 use futures::{StreamExt, stream};
-use starling_core::directory::ActorSpec;
+use starling_core::directory::{ActorSpec, Incarnation};
 use starling_core::ids::NodeId;
 use starling_remote::{Snapshot, Version};
 use starling_runtime::command::command_name;
@@ -57,7 +57,16 @@ struct Search {
 
 impl SnapshotClient {
     /// The state from which an actor starts; `None` if it has taken no snapshot. The error says what to do.
-    pub(crate) async fn load(&self, spec: &ActorSpec) -> Result<Option<Bytes>, String> {
+    pub(crate) async fn load(&self, spec: &ActorSpec, incarnation: Incarnation) -> Result<Option<Bytes>, String> {
+        tokio::select! {
+            biased;
+            // The next leader may have kept an earlier incarnation, whose snapshots this one must not supersede.
+            () = self.leaders.later_than(incarnation.term) => Err("another leader will start it again".to_owned()),
+            state = self.search_with_retries(spec) => state,
+        }
+    }
+
+    async fn search_with_retries(&self, spec: &ActorSpec) -> Result<Option<Bytes>, String> {
         let deadline = Instant::now() + RETRY_PERIOD;
         loop {
             let mut search = Search::default();

@@ -73,7 +73,11 @@ impl SnapshotStore {
         self.entries.lock().entry(version.spec).or_default().host = Some(host);
         let stored = self.with_actor(version.spec, move |stored, folder| {
             let received = stored.received.as_ref().map(|(record, _)| record.version);
-            if stored.is_deleted || Some(version) < received.max(stored.file) {
+            let latest = received.max(stored.file);
+            if !record.is_final && latest.is_some_and(|latest| latest.incarnation > version.incarnation) {
+                return Err("it has one from a later start of the actor".to_owned());
+            }
+            if stored.is_deleted || Some(version) < latest {
                 return Ok(());
             }
             stored.received = Some((SnapshotRecord { state: None, ..record.clone() }, record.state.is_some()));

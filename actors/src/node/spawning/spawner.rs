@@ -25,6 +25,8 @@ use starling_link::{ActorSpawner, DirectoryLink};
 
 /// How long a leaving node waits for the next actor to end, before it abandons the remaining ones.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a start waits for the actor's earlier incarnation on this node, which may be sending its last snapshot.
+const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(10);
 /// The end of the message about a state that the program has rejected.
 const RESTORE_REMEDY: &str = "; start a node whose program can restore it, or to discard the state, call `stop_actor` \
                               and spawn the actor again";
@@ -92,6 +94,28 @@ impl Spawner {
                 return tracing::warn!("not all spawned actors have ended in time");
             }
         }
+    }
+
+    /// Starts an actor once the earlier incarnation on this node has ended.
+    async fn start_after_predecessor(
+        self: Arc<Spawner>,
+        actors: Actors,
+        directory: DirectoryLink,
+        spec: Arc<ActorSpec>,
+        incarnation: Incarnation,
+    ) {
+        let mut count = self.count.subscribe();
+        let has_predecessor =
+            || self.lock().local_actors.get(&spec.name).is_some_and(|actor| actor.incarnation < incarnation);
+        let ended = async { while has_predecessor() && count.changed().await.is_ok() {} };
+        if timeout(PREDECESSOR_TIMEOUT, ended).await.is_ok() {
+            return self.start(&actors, &directory, spec, incarnation);
+        }
+        // The directory would give the actor up after repeated failures, and its state with it.
+        let has_snapshots = ActorDef::find(&spec.type_name).is_some_and(|def| def.has_snapshots);
+        let prefix = if has_snapshots { STATE_UNAVAILABLE } else { "" };
+        let outcome = Err(format!("{prefix}an earlier actor of this name has not ended yet on this node"));
+        directory.report(FromNode::Started { name: spec.name.clone(), incarnation, outcome });
     }
 
     /// Runs an actor from its creation to its end, and reports both to the directory.
@@ -196,7 +220,7 @@ impl Spawner {
     async fn load_state(&self, request: &SpawnRequest) -> Result<Option<Bytes>, String> {
         let mut stop = request.stop.clone();
         let loaded = tokio::select! {
-            loaded = self.snapshots.load(&request.spec) => loaded,
+            loaded = self.snapshots.load(&request.spec, request.incarnation) => loaded,
             _ = stop.wait_for(|stop| *stop) => Err("its start was cancelled".to_owned()),
         };
         loaded.map_err(|problem| format!("{STATE_UNAVAILABLE}{problem}"))
@@ -226,7 +250,11 @@ impl ActorSpawner for Spawner {
                 local_actor.actor.into_iter().for_each(|actor| actors.set_end_reason(actor, EndReason::NameLost));
                 local_actor.stop.send_replace(true);
                 drop(state);
-                started(Err("an earlier actor of this name has not ended yet on this node".to_owned()));
+                let (actors, directory) = (actors.clone(), directory.clone());
+                spawn_on(
+                    &self.runtime,
+                    Arc::clone(&self).start_after_predecessor(actors, directory, spec, incarnation),
+                );
             }
             return;
         }
