@@ -166,7 +166,8 @@ impl<A: Actor> RemoteAddr<A> {
 
     /// Waits until the actor has handled every earlier `tell` and `do_send` of this address and its clones, including
     /// the futures of asynchronous handlers. If the actor is on another node, it also waits for those of this node's
-    /// other addresses. It does not wait for the answer to a `send`.
+    /// other addresses. It does not wait for the answer to a `send`. An actor that flushes its own address waits only
+    /// until the handlers have started.
     ///
     /// # Errors
     /// [`RemoteError::Undelivered`] if some messages were not handled, or if that cannot be known.
@@ -231,8 +232,8 @@ impl<A: Actor> fmt::Debug for RemoteAddr<A> {
     }
 }
 
-/// Addresses with a name are equal if the names are, whichever holders they lead to at the moment. Addresses without a
-/// name are equal if they lead to the same actor. So equality and the hash never change.
+/// Two addresses are equal if they lead to the same actor at the moment. An address always equals its clones, and its
+/// hash does not change when it follows its name.
 impl<A: Actor> PartialEq for RemoteAddr<A> {
     fn eq(&self, other: &RemoteAddr<A>) -> bool {
         self.address == other.address

@@ -1,7 +1,7 @@
 //! The envelope of a message in an actor's mailbox, and the run of its handler.
 //!
 //! A message is handled once its handler has a result, so for an asynchronous handler once its future has ended. Until
-//! then it counts in the sender's window.
+//! then it counts in the sender's window, unless it is a request from the same node.
 
 use std::any::{Any, TypeId};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -13,6 +13,7 @@ use actix::{Actor, AsyncContext, Context, Handler, Message, MessageResult, Respo
 use serde::Serialize;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
+use tokio::task;
 use tracing::{Instrument, Span};
 
 use crate::end::{EndReason, PanicObserver};
@@ -21,6 +22,18 @@ use crate::message::{Accepts, RemoteMessage};
 use crate::metrics::Sample;
 use crate::receipt::{FlowControl, Receipt, Reply};
 use crate::spans::{InstrumentedActorFuture, TraceContext, handler_span};
+
+tokio::task_local! {
+    /// In the task of a `ResponseFuture`, the task of the actor whose handler has returned it.
+    static ACTOR_TASK: Option<task::Id>;
+}
+
+/// Returns whether the caller runs in the actor's context, or in a `ResponseFuture` of one of its handlers. Such a
+/// caller must not wait for the actor's asynchronous handlers, since it may be one of them.
+pub(crate) fn is_called_by(actor: &HostedStatus) -> bool {
+    let caller = ACTOR_TASK.try_with(|task| *task).unwrap_or_else(|_| task::try_id());
+    caller.is_some() && actor.task.get() == Some(&caller)
+}
 
 /// An envelope: a message for an actor, with the reply channel to its sender.
 pub struct Delivered<M: RemoteMessage>(Delivery<M>);
@@ -34,6 +47,8 @@ enum Delivery<M: RemoteMessage> {
 pub(crate) enum Control {
     /// Holds a [batch](crate::tells::TellBatch) until the actor has got past all earlier messages.
     FlushMarker(Arc<dyn FlowControl>),
+    /// Is dropped once the handlers of all earlier messages have started.
+    Barrier(oneshot::Sender<()>),
     Observe(PanicObserver),
 }
 
@@ -66,6 +81,7 @@ impl<M: RemoteMessage> Delivered<M> {
         match self.0 {
             Delivery::Message(message, channel, trace) => run_handler(actor, context, message, channel, trace),
             Delivery::Control(Control::FlushMarker(batch)) => drop(batch),
+            Delivery::Control(Control::Barrier(passed_tx)) => drop(passed_tx),
             Delivery::Control(Control::Observe(observer)) => {
                 context.spawn(wrap_future(observer.run()));
             }
@@ -103,15 +119,22 @@ fn run_handler<A: Accepts<M>, M: RemoteMessage>(
             receipt.handled(sample);
             response.handle(context, Some(result_tx));
         }
-        channel => {
+        mut channel => {
             if let Some(span) = &span {
                 instrument::<A, M::Result>(&mut response, span);
+            }
+            let actor_task = channel.status().and_then(|status| *status.task.get_or_init(task::try_id));
+            if let Some(future) = take_future::<M::Result>(&mut response) {
+                channel.release_local_request();
+                let handler = async move { channel.complete(future.await, sample) };
+                return drop(actix::spawn(ACTOR_TASK.scope(actor_task, handler)));
             }
             let (result_tx, mut result_rx) = oneshot::channel();
             response.handle(context, Some(result_tx));
             match (result_rx.try_recv(), channel) {
                 (Ok(result), channel) => channel.complete(result, sample),
-                (Err(TryRecvError::Empty), channel) => {
+                (Err(TryRecvError::Empty), mut channel) => {
+                    channel.release_local_request();
                     let handler = AsyncHandler { result_rx, channel: Some(channel), sample, _span: span.clone() };
                     drop(actix::spawn(handler.wait()));
                 }
@@ -121,6 +144,11 @@ fn run_handler<A: Accepts<M>, M: RemoteMessage>(
             }
         }
     }
+}
+
+/// Takes the future out of a `ResponseFuture`.
+fn take_future<R: 'static>(response: &mut dyn Any) -> Option<ResponseFuture<R>> {
+    Some(std::mem::replace(response.downcast_mut::<ResponseFuture<R>>()?, Box::pin(std::future::pending())))
 }
 
 /// Makes a response's future run inside the span. actix's other asynchronous responses keep their futures private.
@@ -139,6 +167,14 @@ impl<R: Serialize> ReplyChannel<R> {
         match self {
             ReplyChannel::Tell(receipt) | ReplyChannel::LocalAsk(receipt, _) => receipt.status(),
             ReplyChannel::Ask(reply) => reply.status(),
+        }
+    }
+
+    /// Takes a request from this node out of the window when its asynchronous handler has started. Its caller waits for
+    /// the answer anyway, and the handler may wait for a later message.
+    fn release_local_request(&mut self) {
+        if let ReplyChannel::LocalAsk(receipt, _) = self {
+            receipt.release_permit();
         }
     }
 

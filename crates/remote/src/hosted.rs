@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use starling_core::directory::{HeldName, Incarnation};
 use tokio::sync::{Semaphore, oneshot, watch};
 
-use crate::delivery::Control;
+use crate::delivery::{Control, is_called_by};
 use crate::end::{EndReason, EndWatch, PanicObserver};
 use crate::error::RegisterError;
 use crate::message::{AnyAddr, DispatchTable, Handling};
@@ -57,6 +57,10 @@ pub(crate) struct HostedStatus {
     pub(crate) stats: HandlerStats,
     /// True until the actor's [`PanicObserver`] is dropped.
     pub(crate) is_observed: AtomicBool,
+    /// The task of the actor's context. It is set before the first asynchronous handler runs.
+    pub(crate) task: OnceLock<Option<tokio::task::Id>>,
+    /// The number of running handlers whose messages no longer count in a window.
+    pub(crate) released: AtomicU64,
     end_reason: OnceLock<EndReason>,
 }
 
@@ -76,6 +80,8 @@ pub(crate) struct LocalFlow {
     /// cache line of its own.
     sent: CachePadded<AtomicU64>,
     settled: CachePadded<AtomicU64>,
+    /// The number of messages that were admitted without a permit. As many permits are withheld later.
+    excess: AtomicU64,
     status: Arc<HostedStatus>,
 }
 
@@ -94,12 +100,13 @@ impl LocalFlow {
             window: CachePadded(Semaphore::new(WINDOW as usize)),
             sent: CachePadded(AtomicU64::new(0)),
             settled: CachePadded(AtomicU64::new(0)),
+            excess: AtomicU64::new(0),
             status,
         }
     }
 
     /// Acquires a permit of the window, waiting if necessary.
-    pub(crate) async fn acquire(&self) {
+    async fn acquire(&self) {
         // The semaphore is never closed.
         if let Ok(permit) = self.window.0.acquire().await {
             permit.forget();
@@ -129,7 +136,9 @@ impl FlowControl for LocalFlow {
     fn handled(&self) {
         let settled = self.settled.0.fetch_add(1, Ordering::Release) + 1;
         if settled.is_multiple_of(PERMIT_BATCH) {
-            self.window.0.add_permits(PERMIT_BATCH as usize);
+            let withhold = |excess: u64| (excess > 0).then(|| excess.saturating_sub(PERMIT_BATCH));
+            let excess = self.excess.fetch_update(Ordering::Relaxed, Ordering::Relaxed, withhold).unwrap_or(0);
+            self.window.0.add_permits(PERMIT_BATCH.saturating_sub(excess) as usize);
         }
     }
 
@@ -188,6 +197,32 @@ impl HostedActor {
         self.control.send_control(&*self.addr, control);
     }
 
+    /// The receiver completes once the handlers of all earlier messages have started, or the actor has ended.
+    pub(crate) fn send_barrier(&self) -> oneshot::Receiver<()> {
+        let (passed_tx, passed_rx) = oneshot::channel();
+        self.send_control(Control::Barrier(passed_tx));
+        passed_rx
+    }
+
+    /// Waits until a sender on this node may queue a message. The actor's own handlers may hold all permits, so it
+    /// waits only for the messages in its mailbox when it sends to itself.
+    pub(crate) async fn acquire(&self) {
+        let barrier = async {
+            if !is_called_by(&self.status) {
+                std::future::pending::<()>().await;
+            }
+            let _ = self.send_barrier().await;
+        };
+        tokio::select! {
+            biased;
+            () = self.local.acquire() => {}
+            () = barrier => {
+                self.local.excess.fetch_add(1, Ordering::Relaxed);
+                self.local.sent.0.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    }
+
     /// Counts the messages of this link in the mailbox depth.
     pub(crate) fn add_link(&self, flow: &Arc<LinkFlow>) {
         let mut links = self.links.lock();
@@ -203,7 +238,7 @@ impl HostedActor {
             name: self.status.name.clone(),
             is_group_member: self.is_group_member,
             type_name: self.type_name.to_owned(),
-            mailbox_depth: self.local.unhandled() + remote,
+            mailbox_depth: self.local.unhandled() + self.status.released.load(Ordering::Relaxed) + remote,
             handled: self.status.stats.handled(),
             handling_times: self.status.stats.handling_times(),
         }

@@ -233,6 +233,16 @@ impl RemotePeer {
         Ok(())
     }
 
+    /// Locks the state for a message of this type. The layout of a new type is computed first, since that runs the
+    /// program's code.
+    fn lock_for(&self, message_type: &MessageType) -> MutexGuard<'_, RemotePeerState> {
+        let mut state = self.lock();
+        if !state.message_types.contains(&message_type.id) {
+            MutexGuard::unlocked(&mut state, message_type.layout);
+        }
+        state
+    }
+
     /// Queues what has to precede a message: the definition of a new type, and the trace context. Returns the number of
     /// the type on this link. Whoever closes a link reports that, so errors are ignored here.
     fn announce(&self, state: &mut RemotePeerState, message_type: &MessageType, trace: Option<TraceContext>) -> u32 {
@@ -347,7 +357,7 @@ impl RemoteTarget {
         payload: &[u8],
         trace: Option<TraceContext>,
     ) -> Result<(), LinkLost> {
-        let mut state = self.peer.lock();
+        let mut state = self.peer.lock_for(message_type);
         if let Some(reason) = &state.lost {
             return Err(LinkLost(reason.clone()));
         }
@@ -370,7 +380,7 @@ impl RemoteTarget {
     ) -> Result<oneshot::Receiver<ReplyResult>, LinkLost> {
         let (answer_tx, answer_rx) = oneshot::channel();
         let (target, request) = (self.index, PendingRequest::Actor(answer_tx, Arc::downgrade(self)));
-        let mut state = self.peer.lock();
+        let mut state = self.peer.lock_for(message_type);
         let message = self.peer.announce(&mut state, message_type, trace);
         self.peer.send_request(&mut state, request, |ask| ToHost::Ask { target, message, ask, payload })?;
         Ok(answer_rx)

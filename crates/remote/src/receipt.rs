@@ -2,6 +2,7 @@
 //! unnoticed.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use serde::Serialize;
 
@@ -36,6 +37,15 @@ impl Receipt {
         self.0.as_deref().map(FlowControl::status)
     }
 
+    /// Returns the message's permit before its handler has ended. It still counts in the mailbox depth.
+    pub(crate) fn release_permit(&mut self) {
+        if let Some(flow) = self.0.take() {
+            flow.status().released.fetch_add(1, Ordering::Relaxed);
+            flow.handled();
+            self.0 = Some(Arc::new(ReleasedFlow(flow)));
+        }
+    }
+
     /// Reports the end of the handler, whose start is `sample` if it was timed.
     pub(crate) fn handled(mut self, sample: Option<Sample>) {
         if let Some(flow) = self.0.take() {
@@ -50,6 +60,23 @@ impl Drop for Receipt {
         if let Some(flow) = self.0.take() {
             flow.dropped();
         }
+    }
+}
+
+/// The flow of a message whose permit has been returned.
+struct ReleasedFlow(Arc<dyn FlowControl>);
+
+impl FlowControl for ReleasedFlow {
+    fn status(&self) -> &HostedStatus {
+        self.0.status()
+    }
+
+    fn handled(&self) {
+        self.status().released.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    fn dropped(&self) {
+        self.handled();
     }
 }
 

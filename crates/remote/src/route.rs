@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use crate::actors::Actors;
-use crate::delivery::Control;
+use crate::delivery::{Control, is_called_by};
 use crate::end::{EndReason, wait_for_end};
 use crate::error::RemoteError;
 use crate::hosted::{HostedActor, HostedStatus, LocalFlow};
@@ -266,7 +266,10 @@ impl Address {
     pub(crate) async fn flush(&self) -> Result<(), RemoteError> {
         let route = self.current_route(Purpose::Tell);
         let hosted = if let Ok(Route::Local(hosted)) = &route { Some(&**hosted) } else { None };
-        let settled_rx = self.flush_locally(hosted);
+        let settled_rx = match hosted {
+            Some(hosted) if is_called_by(&hosted.status) => hosted.send_barrier(),
+            _ => self.flush_locally(hosted),
+        };
         // The wait must not keep the actor alive.
         let route = route.map(drop);
         let told_targets = self.state.lock().told_targets.clone();
@@ -361,22 +364,21 @@ impl Address {
     fn node_lost_at(&self, location: (NodeId, ActorId), LinkLost(reason): LinkLost) -> RemoteError {
         RemoteError::NodeLost { actor: self.label_at(location), node: location.0, reason: reason.to_string() }
     }
-
-    /// What tells addresses apart. It never changes.
-    fn identity(&self) -> (Option<&str>, Option<(NodeId, ActorId)>) {
-        (self.name.as_deref(), self.name.is_none().then(|| self.location()))
-    }
 }
 
 impl PartialEq for Address {
     fn eq(&self, other: &Address) -> bool {
-        self.identity() == other.identity()
+        std::ptr::eq(self, other) || (self.name == other.name && self.location() == other.location())
     }
 }
 
 impl Hash for Address {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        self.identity().hash(hasher);
+        // The hash must not change, and the location of an address with a name does.
+        match &self.name {
+            Some(name) => name.hash(hasher),
+            None => self.location().hash(hasher),
+        }
     }
 }
 

@@ -30,7 +30,7 @@ impl Address {
         match self.route(Purpose::Tell).await? {
             Route::Local(hosted) => {
                 let enqueue = find(&hosted).ok_or_else(|| self.unknown_message_error::<M>(Vec::new()))?;
-                hosted.local.acquire().await;
+                hosted.acquire().await;
                 self.tell_local(&hosted, enqueue, message);
             }
             Route::Remote(target) => {
@@ -119,7 +119,7 @@ impl Address {
         match self.route(Purpose::Ask).await? {
             Route::Local(hosted) => {
                 let enqueue = find(&hosted).ok_or_else(|| self.unknown_message_error::<M>(Vec::new()))?;
-                hosted.local.acquire().await;
+                hosted.acquire().await;
                 let receipt = Receipt::new(hosted.local.clone());
                 let Some(message) = message.take() else { return Err(self.stopped_error()) };
                 let (reply_tx, reply_rx) = oneshot::channel();

@@ -55,6 +55,10 @@ pub(crate) fn send_span(actor: Option<&str>, message_type: &'static str) -> Opti
 
 fn send_span_in_current(actor: Option<&str>, message_type: &'static str) -> Option<(Span, TraceContext)> {
     let current = Span::current();
+    // A subscriber that sends its events to an actor would otherwise recurse without end on the event below.
+    if current.metadata().is_some_and(|span| span.name() == "send" && span.target() == module_path!()) {
+        return None;
+    }
     let parent = current.with_subscriber(|(id, dispatch)| {
         dispatch.downcast_ref().and_then(|registry| find_context(registry, id)).unwrap_or_else(TraceContext::root)
     })?;

@@ -153,6 +153,93 @@ async fn flush_the_window_and_metrics_cover_asynchronous_handlers() {
     }
 }
 
+/// A message whose handler tells its own actor `Count`, and flushes.
+#[derive(Serialize, Deserialize, Message, RemoteMessage)]
+#[rtype(result = "()")]
+#[remote(Worker)]
+struct TellSelf(RemoteAddr<Worker>);
+
+/// As `TellSelf`, in the actor's context.
+#[derive(Serialize, Deserialize, Message, RemoteMessage)]
+#[rtype(result = "()")]
+#[remote(Worker)]
+struct TellSelfInContext(RemoteAddr<Worker>);
+
+async fn tell_and_flush(addr: RemoteAddr<Worker>) {
+    addr.tell(Count).await.unwrap();
+    addr.flush().await.unwrap();
+}
+
+impl Handler<TellSelf> for Worker {
+    type Result = ResponseFuture<()>;
+
+    fn handle(&mut self, TellSelf(addr): TellSelf, _: &mut Context<Worker>) -> Self::Result {
+        Box::pin(tell_and_flush(addr))
+    }
+}
+
+impl Handler<TellSelfInContext> for Worker {
+    type Result = ActorResponse<Worker, ()>;
+
+    fn handle(&mut self, TellSelfInContext(addr): TellSelfInContext, _: &mut Context<Worker>) -> Self::Result {
+        ActorResponse::r#async(wrap_future(tell_and_flush(addr)))
+    }
+}
+
+#[starling::actix::test]
+async fn an_actor_with_a_full_window_can_tell_and_flush_itself() {
+    let host = node(NodeRole::Service, "host", &[]).await;
+    let (addr, worker) = register(&host, &host, "worker").await;
+    addr.do_send(Block).unwrap();
+    addr.do_send(TellSelfInContext(addr.clone())).unwrap();
+    let mut sent = 1;
+    while addr.do_send(TellSelf(addr.clone())).is_ok() {
+        sent += 1;
+    }
+    worker.gate.add_permits(1);
+    with_timeout(addr.flush()).await.unwrap();
+    assert_eq!(worker.done(), sent + 1);
+    // The window has not grown.
+    let capacity = std::iter::from_fn(|| addr.do_send(InFuture).ok()).count();
+    assert!((4096 - 64..=4096 + 64).contains(&capacity), "{capacity}");
+}
+
+#[starling::actix::test]
+async fn local_requests_that_wait_for_a_later_message_do_not_fill_the_window() {
+    let host = node(NodeRole::Service, "host", &[]).await;
+    let (addr, worker) = register(&host, &host, "worker").await;
+    let requests: Vec<_> = (0..4200).map(|_| tokio::spawn(addr.send(InFuture).into_future())).collect();
+    until(|| host.actors().metrics()[0].mailbox_depth == 4200).await;
+    addr.send(Count).await.unwrap();
+    worker.gate.add_permits(4200);
+    for request in requests {
+        request.await.unwrap().unwrap();
+    }
+    assert_eq!(host.actors().metrics()[0].mailbox_depth, 0);
+}
+
+#[starling::actix::test]
+async fn a_subscriber_can_send_its_events_to_an_actor() {
+    use tracing_subscriber::layer::{self, SubscriberExt};
+
+    struct Forward(RemoteAddr<Worker>);
+
+    impl<S: tracing::Subscriber> layer::Layer<S> for Forward {
+        fn on_event(&self, _: &tracing::Event<'_>, context: layer::Context<'_, S>) {
+            if context.current_span().metadata().is_some_and(|span| ["request", "send"].contains(&span.name())) {
+                self.0.do_send(Count).unwrap();
+            }
+        }
+    }
+
+    let host = node(NodeRole::Service, "host", &[]).await;
+    let (addr, worker) = register(&host, &host, "worker").await;
+    tracing::subscriber::set_global_default(tracing_subscriber::registry().with(Forward(addr.clone()))).unwrap();
+    tracing::info_span!("request").in_scope(|| tracing::info!("an event"));
+    with_timeout(addr.flush()).await.unwrap();
+    assert_eq!(worker.done(), 2, "the event, and that of its message");
+}
+
 #[starling::actix::test]
 async fn tells_that_die_with_an_actor_are_reported_to_their_address() {
     let (host, peer) = two_nodes().await;
@@ -194,6 +281,7 @@ async fn do_send_follows_a_name_and_the_address_stays_the_same_key() {
         addr.send(Stop).await.unwrap();
         with_timeout(addr.ended()).await.unwrap();
         let (found, next) = register(next_host, &peer, "worker").await;
+        assert_ne!(addr, found, "they lead to different holders");
         until(|| addr.do_send(Count).is_ok()).await;
         assert_eq!((addr.flush().await, next.done(), addr.node()), (Ok(()), 1, next_host.id()));
         assert!(addrs.contains(&addr) && addrs.contains(&found) && !addrs.contains(&other));

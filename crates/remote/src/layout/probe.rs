@@ -16,7 +16,8 @@ use serde::de::{
 use super::Shape;
 
 /// The deserializer of a placeholder value. The depth ends the recursion of a type whose first variant contains itself.
-const PLACEHOLDER: Probe<'static> = Probe::Placeholder { depth: 16 };
+/// A custom impl may panic on a placeholder, so a program that cannot catch panics gets none.
+const PLACEHOLDER: Probe<'static> = Probe::Placeholder { depth: if cfg!(panic = "unwind") { 16 } else { 0 } };
 
 /// A step from a type to one inside it.
 #[derive(Clone, Copy)]
