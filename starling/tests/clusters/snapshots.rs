@@ -273,6 +273,23 @@ async fn an_older_snapshot_is_used_only_on_request_while_a_voter_is_absent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_actor_survives_the_sudden_loss_of_the_leader_that_runs_it() {
+    let machines = ["a", "b", "c"].map(|name| Machine::new(name, NodeRole::Auto));
+    let a = machines[0].start(&[]).await;
+    let (b, c) = (machines[1].start(&a.listen_addrs()).await, machines[2].start(&a.listen_addrs()).await);
+    let all_vote = |node: &&Node| node.status().quorum.is_some_and(|quorum| quorum.voters.len() == 3);
+    eventually(async || [&a, &b, &c].iter().all(all_vote).then_some(())).await;
+    let frequent = with_timeout(b.spawn::<Frequent>("frequent", ()).placement(Placement::Near(a.id()))).await.unwrap();
+    assert_eq!((frequent.node(), with_timeout(frequent.send(Set(Some(70)))).await), (a.id(), Ok(70)));
+    eventually(async || machines[1].file_with(70)).await;
+    let lost = a.id();
+    drop(a);
+
+    let moved = eventually(async || b.lookup::<Frequent>("frequent").await.ok().filter(|it| it.node() != lost)).await;
+    assert_eq!(with_timeout(moved.send(Set(None))).await, Ok(70));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_incarnation_that_returns_after_a_later_one_is_stopped() {
     let machine = Machine::new("scheduler", NodeRole::Scheduler);
     let scheduler = machine.start(&[]).await;
