@@ -7,9 +7,11 @@ use starling_core::ids::NodeId;
 use starling_core::protocol::LedgerState;
 use tokio::time::Instant;
 
+use crate::network::NO_TABLE_STORAGE;
 use crate::raft::{AppendRequest, AppendResponse, LogId, RaftSnapshot, SnapshotRequest, SnapshotResponse, Vote};
 use crate::shared::QuorumShared;
 use crate::store::ClusterId;
+use crate::table::TablePage;
 use crate::wire::{self, QuorumAnswer, QuorumRefusal, QuorumRequest};
 
 /// The chunks of a snapshot that have arrived so far.
@@ -31,6 +33,10 @@ impl QuorumShared {
             return Err(QuorumRefusal::Stopped);
         }
         let envelope = wire::decode_request(from, request).ok_or(QuorumRefusal::Malformed)?;
+        if envelope.needs_table() && self.rpc.table.is_none() {
+            self.rpc.report_problem(format!("this node {NO_TABLE_STORAGE}"));
+            return Err(QuorumRefusal::NoTableStorage);
+        }
         self.check_cluster(from, envelope.cluster, &envelope.request).await?;
         match envelope.request {
             QuorumRequest::Append(append) => Ok(QuorumAnswer::Append(self.append(append).await?)),
@@ -53,7 +59,25 @@ impl QuorumShared {
             }
             QuorumRequest::Snapshot(chunk) => self.snapshot(chunk).await,
             QuorumRequest::PreVote(last) => Ok(QuorumAnswer::PreVote(self.grants_pre_vote(last, Instant::now()))),
+            QuorumRequest::HasTableStorage => Ok(QuorumAnswer::HasTableStorage(self.rpc.table.is_some())),
+            QuorumRequest::TablePage(page) => self.table_page(page).await,
         }
+    }
+
+    /// Pages have only committed rows, so those of a deposed leader are valid too.
+    async fn table_page(&self, page: TablePage) -> Result<QuorumAnswer, QuorumRefusal> {
+        let table = self.rpc.table.as_ref().ok_or(QuorumRefusal::NoTableStorage)?;
+        let progress = table.run(move |table| table.receive_page(&page)).await;
+        progress.map(QuorumAnswer::TablePage).map_err(|error| {
+            self.rpc.report_problem(format!("{}: {error}", table.storage().display_path()));
+            QuorumRefusal::Stopped
+        })
+    }
+
+    /// Returns whether the table's storage has everything up to this entry.
+    async fn has_table_up_to(&self, last: Option<LogId>) -> bool {
+        let Some(table) = &self.rpc.table else { return false };
+        table.run(|table| table.storage().index()).await.is_ok_and(|index| index >= last.map(|id| id.index))
     }
 
     /// Refuses a request of another cluster. A node without a log joins the first cluster that invites it.
@@ -136,7 +160,8 @@ impl QuorumShared {
             return Ok(QuorumAnswer::Snapshot(SnapshotResponse { vote: chunk.vote }));
         }
         let bytes = std::mem::take(&mut *incoming).bytes;
-        if postcard::from_bytes::<LedgerState>(&bytes).is_err() {
+        let has_table = postcard::from_bytes::<LedgerState>(&bytes).map_err(|_| QuorumRefusal::Malformed)?.has_table();
+        if has_table && !self.has_table_up_to(chunk.meta.last_log_id).await {
             return Err(QuorumRefusal::Malformed);
         }
         let snapshot = RaftSnapshot { meta: chunk.meta, snapshot: Box::new(Cursor::new(bytes)) };

@@ -1,10 +1,13 @@
 //! The settings of a node in the quorum: [`QuorumConfig`].
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use starling_core::election::Rank;
 use starling_core::ids::NodeId;
+
+use crate::table::TableStorage;
 
 /// The settings of a node in the quorum.
 #[derive(Clone, Debug)]
@@ -22,6 +25,8 @@ pub struct QuorumConfig {
     pub timeouts: RaftTimeouts,
     /// The size of the log, in bytes, above which a snapshot of the ledger replaces it. Default: 8 MiB.
     pub log_bytes_max: u64,
+    /// The storage of the key-value table. Once the cluster has a table, a node without one neither votes nor leads.
+    pub table: Option<Arc<dyn TableStorage>>,
 }
 
 impl QuorumConfig {
@@ -34,6 +39,7 @@ impl QuorumConfig {
             voters_max: 5,
             timeouts: RaftTimeouts::default(),
             log_bytes_max: 8 * 1024 * 1024,
+            table: None,
         }
     }
 }

@@ -21,6 +21,15 @@ use crate::wire::{QuorumAnswer, QuorumRequest};
 /// The number of log entries that triggers a snapshot, regardless of their size.
 const LOG_ENTRIES_MAX: u64 = 10_000;
 
+/// The size of the log above which snapshots follow each other without the usual pause.
+const LOG_BYTES_URGENT: u64 = 96 << 20;
+
+/// The size up to which a leader keeps the log for a member that lags, which would otherwise need the whole table.
+const LOG_BYTES_RETAINED: u64 = 192 << 20;
+
+/// The size of the log above which writes to the table wait.
+pub(crate) const LOG_BYTES_STALL: u64 = 256 << 20;
+
 /// The number of this driver's heartbeats per openraft heartbeat. Openraft's heartbeats carry the commit index, in case
 /// a follower has missed it.
 const HEARTBEATS_PER_RAFT_HEARTBEAT: u32 = 4;
@@ -75,7 +84,8 @@ struct QuorumDriver {
     is_pre_voting: bool,
     is_changing_members: bool,
     member_change_at: Instant,
-    snapshot_at: Instant,
+    /// The time at which the last snapshot was requested.
+    snapshot_at: Option<Instant>,
     /// The term that `leading_since` and `last_answers` belong to.
     term: u64,
     /// The time at which this node began to lead in `term`.
@@ -103,7 +113,7 @@ impl QuorumDriver {
             is_pre_voting: false,
             is_changing_members: false,
             member_change_at: now,
-            snapshot_at: now,
+            snapshot_at: None,
             term: 0,
             leading_since: now,
             last_answers: BTreeMap::new(),
@@ -139,7 +149,7 @@ impl QuorumDriver {
             *self.shared.transfer_deadline.lock() = None;
             self.step_as_follower(&metrics, now);
         }
-        self.compact_log(now).await;
+        self.compact_log(&metrics, now).await;
     }
 
     /// Makes the next step run at this time at the latest.
@@ -147,16 +157,29 @@ impl QuorumDriver {
         self.wake_at = self.wake_at.min(at);
     }
 
-    async fn compact_log(&mut self, now: Instant) {
+    async fn compact_log(&mut self, metrics: &Metrics, now: Instant) {
         let (bytes, entries) = self.shared.store.log_size();
         if self.shared.store.disk_full().is_some() {
             return;
         }
-        if now >= self.snapshot_at && (bytes > self.shared.config.log_bytes_max || entries > LOG_ENTRIES_MAX) {
-            self.snapshot_at = now + Duration::from_secs(10);
+        let pause = Duration::from_secs(if bytes > LOG_BYTES_URGENT { 1 } else { 10 });
+        let is_due = self.snapshot_at.is_none_or(|at| now >= at + pause)
+            && (bytes > self.shared.config.log_bytes_max || entries > LOG_ENTRIES_MAX);
+        if is_due && !(bytes < LOG_BYTES_RETAINED && self.is_member_catching_up(metrics, now)) {
+            self.snapshot_at = Some(now);
             // An error means that openraft has stopped, which the view reports.
             let _ = self.shared.raft.trigger().snapshot().await;
         }
+    }
+
+    /// Returns whether this node leads a cluster with a table, in which a responsive member lags.
+    fn is_member_catching_up(&self, metrics: &Metrics, now: Instant) -> bool {
+        let lease = self.shared.config.timeouts.lease;
+        let lags =
+            |node| self.shared.rpc.lease.has_acked(self.term, node, now, lease) && !self.is_ready(metrics, node, now);
+        self.shared.is_elected(metrics)
+            && self.shared.store.hard_state().needs_table()
+            && metrics.membership_config.nodes().any(|(node, _)| lags(*node))
     }
 
     async fn step_as_leader(&mut self, metrics: &Metrics, now: Instant) {
@@ -242,7 +265,10 @@ impl QuorumDriver {
         self.member_change_at = now + timeouts.heartbeat;
         let shared = Arc::clone(&self.shared);
         self.tasks.spawn(async move {
-            members::apply_change(&shared.raft, change, timeouts.lease * 4).await;
+            // The change is stale once the table has been created meanwhile, so it does not wait for the lock.
+            if let Ok(_membership_guard) = shared.membership_lock.try_lock() {
+                members::apply_change(&shared.raft, change, timeouts.lease * 4).await;
+            }
             BackgroundOutcome::MembersChanged
         });
     }

@@ -19,6 +19,7 @@
 //! - `node`: [`Quorum`]. `shared`: its state, from which it derives its [`View`]. `driver`: heartbeats, elections and
 //!   membership changes. `answer`: the RPC handlers. `lease`: the leader lease.
 //! - `store`: the files, on a [`Disk`]. `record`: their record format. `log`, `machine`: openraft's storage traits.
+//! - `table`: the key-value table in which entities store their state.
 //! - `wire`, `network`: the RPC messages, their validation, and the RPC client. `members`: the choice of voters and
 //!   learners.
 
@@ -41,6 +42,7 @@ mod raft;
 mod record;
 mod shared;
 mod store;
+mod table;
 mod view;
 mod wire;
 
@@ -50,5 +52,6 @@ pub use error::{ProposeError, QuorumError, TransportError};
 pub use network::Transport;
 pub use node::Quorum;
 pub use starling_core::election::{Rank, Reach};
+pub use table::{Row, TableError, TableStorage, TableWrite};
 pub use view::View;
 pub use wire::REQUEST_BYTES_MAX;

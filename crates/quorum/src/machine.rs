@@ -6,12 +6,13 @@ use std::sync::Arc;
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, StorageIOError};
 use parking_lot::{Mutex, MutexGuard};
-use starling_core::protocol::LedgerState;
+use starling_core::protocol::{LedgerEntry, LedgerState};
 use tokio::sync::watch;
 
 use crate::error::QuorumError;
 use crate::raft::{LogId, RaftEntry, RaftSnapshot, SnapshotMeta, StorageError, StoredMembership, Types};
 use crate::store::{QuorumStore, SNAPSHOT, SavedSnapshot, WritePriority};
+use crate::table::Table;
 
 /// The ledger with all entries that this node has applied.
 pub(crate) struct AppliedLedger {
@@ -39,6 +40,26 @@ impl AppliedLedger {
         };
         let (count, _) = watch::channel(state.count());
         Ok(AppliedLedger { state: Mutex::new(state), count })
+    }
+
+    /// Fails unless `table` has everything that this node's snapshot and log need.
+    pub(crate) fn check_table(&self, store: &QuorumStore, table: Option<&Table>) -> Result<(), QuorumError> {
+        if !store.hard_state().needs_table() {
+            return Ok(());
+        }
+        let storage = table.map(Table::storage).ok_or(QuorumError::Config(
+            "the data directory has the state of entities: build this program with the feature `entities`",
+        ))?;
+        let place = storage.display_path();
+        let index = storage.index().map_err(|source| match source.kind() {
+            std::io::ErrorKind::InvalidData => QuorumError::Damaged { place: place.clone(), what: source.to_string() },
+            _ => QuorumError::Io { place: place.clone(), source },
+        })?;
+        let state = self.state();
+        if state.ledger.has_table() && index < state.last.map(|id| id.index) {
+            return Err(QuorumError::Damaged { place, what: "it is missing or older than the snapshot".to_owned() });
+        }
+        Ok(())
     }
 
     pub(crate) fn ledger(&self) -> Arc<LedgerState> {
@@ -69,11 +90,12 @@ impl AppliedState {
     }
 }
 
-/// The state machine that openraft drives: the ledger, and the files for its snapshots.
+/// The state machine that openraft drives: the ledger, the table, and the files for snapshots.
 #[derive(Clone)]
 pub(crate) struct LedgerStateMachine {
     pub(crate) store: Arc<QuorumStore>,
     pub(crate) applied: Arc<AppliedLedger>,
+    pub(crate) table: Option<Arc<Table>>,
 }
 
 impl RaftSnapshotBuilder<Types> for LedgerStateMachine {
@@ -82,6 +104,9 @@ impl RaftSnapshotBuilder<Types> for LedgerStateMachine {
         let storage_error = |error: &(dyn std::error::Error + 'static)| {
             StorageError::from(StorageIOError::write_snapshot(None, openraft::AnyError::error(error.to_string())))
         };
+        if let Some((table, last)) = self.table.as_ref().zip(state.last).filter(|_| state.ledger.has_table()) {
+            table.flush(last.index, &self.store).await.map_err(|error| storage_error(&error))?;
+        }
         let bytes = Arc::new(postcard::to_stdvec(&*state.ledger).map_err(|error| storage_error(&error))?);
         let meta = SnapshotMeta {
             last_log_id: state.last,
@@ -120,6 +145,15 @@ impl RaftStateMachine<Types> for LedgerStateMachine {
             state.last = Some(entry.log_id);
             match entry.payload {
                 EntryPayload::Blank => {}
+                EntryPayload::Normal(LedgerEntry::Table(batch)) => {
+                    if let Some(table) = self.table.as_ref().filter(|_| batch.term.0 == entry.log_id.leader_id.term) {
+                        table.apply(entry.log_id.index, &batch);
+                    }
+                    // This may copy the whole ledger.
+                    if !state.ledger.has_table() {
+                        Arc::make_mut(&mut state.ledger).apply(LedgerEntry::Table(batch));
+                    }
+                }
                 EntryPayload::Normal(change) => Arc::make_mut(&mut state.ledger).apply(change),
                 EntryPayload::Membership(members) => {
                     state.membership = StoredMembership::new(Some(entry.log_id), members);
@@ -149,10 +183,13 @@ impl RaftStateMachine<Types> for LedgerStateMachine {
             self.store.mark_failed(format!("a snapshot that cannot be read: {error}"));
             StorageIOError::read_snapshot(Some(meta.signature()), &error)
         })?;
-        let required = self.store.require_protocol(state.ledger.protocol()).await;
+        let required = self.store.require_format(state.ledger.protocol(), state.ledger.has_table()).await;
         required.map_err(|error| StorageIOError::write_snapshot(Some(meta.signature()), &error))?;
         let saved = self.store.save_snapshot(WritePriority::Blocking, meta.clone(), bytes).await;
         saved.map_err(|error| StorageIOError::write_snapshot(Some(meta.signature()), &error))?;
+        if let Some((table, last)) = self.table.as_ref().zip(state.last) {
+            table.trim_memtable(last.index);
+        }
         self.applied.count.send_replace(state.count());
         *self.applied.state() = state;
         Ok(())

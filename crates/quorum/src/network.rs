@@ -8,9 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use openraft::error::{
-    InstallSnapshotError, NetworkError, PayloadTooLarge, RPCError, RaftError, RemoteError, SnapshotMismatch,
-    Unreachable,
+    Fatal, InstallSnapshotError, NetworkError, PayloadTooLarge, RPCError, RaftError, RemoteError, ReplicationClosed,
+    SnapshotMismatch, StreamingError, Unreachable,
 };
+use openraft::network::snapshot_transport::{Chunked, SnapshotTransport};
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::{EmptyNode, SnapshotSegmentId};
 use parking_lot::Mutex;
@@ -19,8 +20,12 @@ use tokio::time::{Instant, timeout};
 
 use crate::error::TransportError;
 use crate::lease::LeaderLease;
-use crate::raft::{AppendRequest, AppendResponse, SnapshotRequest, SnapshotResponse, Types, VoteRequest, VoteResponse};
+use crate::raft::{
+    AppendRequest, AppendResponse, RaftSnapshot, SnapshotRequest, SnapshotResponse, Types, Vote, VoteRequest,
+    VoteResponse,
+};
 use crate::store::QuorumStore;
+use crate::table::Table;
 use crate::wire::{self, QuorumAnswer, QuorumRefusal, QuorumRequest};
 
 /// Carries requests to other nodes. The receiving node passes each request, with the id of its sender, to
@@ -34,6 +39,7 @@ pub trait Transport: Send + Sync + 'static {
 /// Sends RPCs, and records acknowledgements for the lease and problems for the operator.
 pub(crate) struct QuorumRpc {
     pub(crate) store: Arc<QuorumStore>,
+    pub(crate) table: Option<Arc<Table>>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) lease: LeaderLease,
     /// The timeout of a small request.
@@ -51,6 +57,10 @@ pub(crate) enum CallError {
     Failed(String),
 }
 
+/// The problem of a node without a storage in a cluster with a table.
+pub(crate) const NO_TABLE_STORAGE: &str = "cannot store this cluster's entities, so it neither votes nor leads: give it a \
+    data directory, and build it with the feature `entities`";
+
 /// How long a problem is shown after it last occurred.
 const PROBLEM_TTL: Duration = Duration::from_secs(60);
 
@@ -66,7 +76,7 @@ impl QuorumRpc {
         let hard_state = self.store.hard_state();
         let cluster =
             hard_state.cluster.ok_or_else(|| CallError::Failed("this node belongs to no cluster yet".to_owned()))?;
-        let request = wire::encode_request(cluster, hard_state.log_protocol(), message).ok_or(CallError::TooLarge)?;
+        let request = wire::encode_request(cluster, hard_state.log_format(), message).ok_or(CallError::TooLarge)?;
         let time_limit = self.request_timeout + Duration::from_secs(request.len() as u64 / BYTES_PER_SECOND_MIN);
         let answer = timeout(time_limit, self.transport.call(to, request)).await;
         let answer = answer.map_err(|_| CallError::TimedOut(time_limit))?;
@@ -96,6 +106,7 @@ impl QuorumRpc {
             QuorumRefusal::Malformed => {
                 format!("node {peer} does not understand this node: run the same version on both")
             }
+            QuorumRefusal::NoTableStorage => format!("node {peer} {NO_TABLE_STORAGE}"),
             QuorumRefusal::NoCluster | QuorumRefusal::Stopped => return,
         };
         self.report_problem(text);
@@ -142,13 +153,17 @@ impl RaftNetworkFactory<Types> for RaftPeerFactory {
 type RaftRpcError<E> = RPCError<NodeId, EmptyNode, RaftError<NodeId, E>>;
 
 fn unreachable_error<E: std::error::Error>(error: CallError) -> RaftRpcError<E> {
+    RPCError::Unreachable(unreachable(error))
+}
+
+fn unreachable(error: CallError) -> Unreachable {
     let text = match error {
         CallError::TooLarge => "the request is too large".to_owned(),
         CallError::TimedOut(after) => format!("no answer in {after:?}"),
         CallError::Failed(text) => text,
     };
     // Openraft pauses before it tries an unreachable node again. After other errors it would try at once.
-    RPCError::Unreachable(Unreachable::new(&TransportError(text)))
+    Unreachable::new(&TransportError(text))
 }
 
 fn mismatched_response<E: std::error::Error>() -> RaftRpcError<E> {
@@ -176,6 +191,22 @@ impl RaftNetwork<Types> for RaftPeer {
             }
             Ok(answer)
         }
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: RaftSnapshot,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        option: RPCOption,
+    ) -> Result<openraft::raft::SnapshotResponse<NodeId>, StreamingError<Types, Fatal<NodeId>>> {
+        let mut cancel = Box::pin(cancel);
+        let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
+        tokio::select! {
+            sent = self.rpc.send_table(self.node, vote, index) => sent.map_err(unreachable)?,
+            closed = &mut cancel => return Err(closed.into()),
+        }
+        Chunked::send_snapshot(self, vote, snapshot, cancel, option).await
     }
 
     async fn install_snapshot(

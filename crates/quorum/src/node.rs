@@ -29,6 +29,7 @@ use crate::network::{CallError, QuorumRpc, RaftPeerFactory, Transport};
 use crate::raft::{Metrics, Raft};
 use crate::shared::{MeshHints, QuorumShared};
 use crate::store::{ClusterId, QuorumStore};
+use crate::table::Table;
 use crate::view::View;
 use crate::wire::{QuorumAnswer, QuorumRequest};
 
@@ -38,7 +39,7 @@ const PROBE_ATTEMPTS: usize = 3;
 /// A Raft node. Clones refer to the same node. When the last one is dropped, the node stops as if it had crashed.
 #[derive(Clone)]
 pub struct Quorum {
-    shared: Arc<QuorumShared>,
+    pub(crate) shared: Arc<QuorumShared>,
     driver: Arc<DriverHandle>,
 }
 
@@ -90,22 +91,26 @@ impl Quorum {
             ));
         }
         let (node, timeouts, is_fast) = (config.node, config.timeouts, disk.is_fast());
+        let table = config.table.clone().map(|storage| Arc::new(Table::new(storage)));
+        let checked_table = table.clone();
         let open = move || {
             let (store, snapshot) = QuorumStore::open(node, disk)?;
             let applied = AppliedLedger::new(&store, snapshot)?;
+            applied.check_table(&store, checked_table.as_deref())?;
             Ok((Arc::new(store), Arc::new(applied)))
         };
         let opened = if is_fast { Ok(open()) } else { tokio::task::spawn_blocking(open).await };
         let (store, applied) = opened.map_err(|error| QuorumError::Stopped(error.to_string()))??;
         let rpc = Arc::new(QuorumRpc {
             store: Arc::clone(&store),
+            table: table.clone(),
             transport,
             lease: LeaderLease::new(Instant::now()),
             request_timeout: timeouts.heartbeat * 2,
             retry_interval: timeouts.heartbeat,
             problems: Mutex::default(),
         });
-        let machine = LedgerStateMachine { store: Arc::clone(&store), applied: Arc::clone(&applied) };
+        let machine = LedgerStateMachine { store: Arc::clone(&store), applied: Arc::clone(&applied), table };
         let raft = Raft::new(
             node,
             Arc::new(raft_config(&config)),
@@ -127,6 +132,7 @@ impl Quorum {
             transfer_deadline: Mutex::new(None),
             responsive_voters: Mutex::new(None),
             bootstrap_lock: tokio::sync::Mutex::new(()),
+            membership_lock: tokio::sync::Mutex::new(()),
             incoming_snapshot: tokio::sync::Mutex::new(IncomingSnapshot::default()),
             config,
         });
@@ -292,6 +298,9 @@ impl Quorum {
         self.shared.store.cancel_disk_waits();
         if let Err(error) = self.shared.raft.shutdown().await {
             tracing::warn!(%error, "openraft did not stop cleanly");
+        }
+        if let Some(table) = &self.shared.rpc.table {
+            table.close().await;
         }
         self.shared.store.close();
         self.shared.update_view();

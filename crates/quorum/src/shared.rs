@@ -38,6 +38,8 @@ pub(crate) struct QuorumShared {
     pub(crate) responsive_voters: Mutex<Option<usize>>,
     /// Locked while the node bootstraps or joins a cluster.
     pub(crate) bootstrap_lock: tokio::sync::Mutex<()>,
+    /// Locked while the membership changes.
+    pub(crate) membership_lock: tokio::sync::Mutex<()>,
     pub(crate) incoming_snapshot: tokio::sync::Mutex<IncomingSnapshot>,
 }
 

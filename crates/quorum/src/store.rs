@@ -20,7 +20,7 @@ use openraft::EntryPayload;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
-use starling_core::protocol::V11;
+use starling_core::protocol::{LedgerEntry, V11};
 use starling_core::wire::PROTOCOL_VERSION;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -37,9 +37,12 @@ pub(crate) const SNAPSHOT: &str = "snapshot";
 /// The version of the file format. Files of another version are refused.
 pub(crate) const FORMAT: u32 = 2;
 
+/// The flag in a log's format which says that the log writes to the table.
+pub(crate) const TABLE_FLAG: u32 = 1 << 16;
+
 /// The range of the backoff between attempts to write to a full disk.
 const DISK_FULL_RETRY_MIN: Duration = Duration::from_millis(100);
-const DISK_FULL_RETRY_MAX: Duration = Duration::from_secs(2);
+pub(crate) const DISK_FULL_RETRY_MAX: Duration = Duration::from_secs(2);
 
 /// The random id of the cluster that a log belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,7 +54,7 @@ pub(crate) type SavedSnapshot = (SnapshotMeta, Vec<u8>);
 /// The content of `vote`: Raft's hard state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HardState {
-    /// [`FORMAT`], or the [protocol of the log](HardState::log_protocol). So a release that cannot read the log refuses
+    /// [`FORMAT`], or the [format of the log](HardState::log_format). So a release that cannot read the log refuses
     /// the directory. It would otherwise read a snapshot without the fields that it does not know.
     format: u32,
     /// The node that wrote the file.
@@ -65,7 +68,17 @@ pub(crate) struct HardState {
 impl HardState {
     /// The latest protocol of any entry or snapshot that this node has stored. `None` if that is protocol 10.
     pub(crate) fn log_protocol(&self) -> Option<u32> {
-        (V11..=PROTOCOL_VERSION).contains(&self.format).then_some(self.format)
+        Some(self.format & !TABLE_FLAG).filter(|protocol| (V11..=PROTOCOL_VERSION).contains(protocol))
+    }
+
+    /// The [protocol of the log](HardState::log_protocol), with [`TABLE_FLAG`] if the log needs the table.
+    pub(crate) fn log_format(&self) -> Option<u32> {
+        self.log_protocol().map(|_| self.format)
+    }
+
+    /// Returns whether any entry or snapshot that this node has stored needs the table.
+    pub(crate) fn needs_table(&self) -> bool {
+        self.format & TABLE_FLAG != 0
     }
 }
 
@@ -176,7 +189,11 @@ impl QuorumStore {
 
     /// Returns whether a write that failed with this error is retried.
     fn retries_after(&self, error: &io::Error) -> bool {
-        is_full(error) && !self.status().is_stopping
+        is_full(error) && !self.is_stopping()
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.status().is_stopping
     }
 
     /// Waits until no write is blocked on disk space, or until the store has failed.
@@ -230,13 +247,18 @@ impl QuorumStore {
         .await
     }
 
-    /// Raises the [protocol of the log](HardState::log_protocol). Call this before data of that protocol is stored.
-    pub(crate) async fn require_protocol(self: &Arc<QuorumStore>, protocol: u32) -> io::Result<()> {
-        if protocol < V11 || self.hard_state().log_protocol() >= Some(protocol) {
+    /// Raises the [format of the log](HardState::log_format). Call this before data that needs it is stored.
+    pub(crate) async fn require_format(self: &Arc<QuorumStore>, protocol: u32, needs_table: bool) -> io::Result<()> {
+        let raise = move |hard_state: &HardState| {
+            let flag = if needs_table || hard_state.needs_table() { TABLE_FLAG } else { 0 };
+            (hard_state.format & !TABLE_FLAG).max(protocol) | flag
+        };
+        let hard_state = self.hard_state();
+        if protocol < V11 || raise(&hard_state) == hard_state.format {
             return Ok(());
         }
         self.run(WritePriority::Blocking, move |store, disk| {
-            store.update_hard_state(disk, |hard_state| hard_state.format = hard_state.format.max(protocol))
+            store.update_hard_state(disk, |hard_state| hard_state.format = raise(hard_state))
         })
         .await
     }
@@ -257,7 +279,7 @@ impl QuorumStore {
         let mut offsets = Vec::with_capacity(entries.len());
         for entry in &entries {
             if let EntryPayload::Normal(change) = &entry.payload {
-                self.require_protocol(change.protocol()).await?;
+                self.require_format(change.protocol(), matches!(change, LedgerEntry::Table(_))).await?;
             }
             offsets.push(records.len() as u64);
             records.extend(encode(entry)?);
@@ -469,7 +491,7 @@ impl Drop for DiskSpaceWait {
 }
 
 /// Returns whether the error may be transient: the disk is full, or the process has no free file descriptor.
-fn is_full(error: &io::Error) -> bool {
+pub(crate) fn is_full(error: &io::Error) -> bool {
     const ENFILE: i32 = 23;
     const EMFILE: i32 = 24;
     let lacks_descriptors = cfg!(unix) && matches!(error.raw_os_error(), Some(ENFILE | EMFILE));

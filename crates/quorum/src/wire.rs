@@ -9,7 +9,8 @@ use starling_core::wire::PROTOCOL_VERSION;
 use crate::raft::{
     AppendRequest, AppendResponse, LogId, SnapshotRequest, SnapshotResponse, Vote, VoteRequest, VoteResponse,
 };
-use crate::store::ClusterId;
+use crate::store::{ClusterId, TABLE_FLAG};
+use crate::table::{TablePage, TransferProgress};
 
 /// The largest size of a request or an answer, in bytes.
 pub const REQUEST_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -23,11 +24,18 @@ pub(crate) const PROTOCOL: u32 = 2;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct RequestEnvelope {
-    /// [`PROTOCOL`], or the latest protocol of the sender's log. A node that could not read that log then refuses
+    /// [`PROTOCOL`], or the format of the sender's log. A node that could not read that log then refuses
     /// heartbeats and snapshots too, so it neither counts as a live voter nor gets a part of the ledger.
     protocol: u32,
     pub(crate) cluster: ClusterId,
     pub(crate) request: QuorumRequest,
+}
+
+impl RequestEnvelope {
+    /// Returns whether the sender's log needs the table.
+    pub(crate) fn needs_table(&self) -> bool {
+        self.protocol & TABLE_FLAG != 0
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -46,6 +54,10 @@ pub(crate) enum QuorumRequest {
     },
     /// Asks whether the node would vote for the sender, whose last log entry is given. Has no side effects.
     PreVote(Option<LogId>),
+    /// Asks whether the node has a storage for the table. Has no side effects.
+    HasTableStorage,
+    /// Sends a part of the table.
+    TablePage(TablePage),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -58,6 +70,8 @@ pub(crate) enum QuorumAnswer {
     Heartbeat(AppendResponse),
     PreVote(bool),
     Refused(QuorumRefusal),
+    HasTableStorage(bool),
+    TablePage(TransferProgress),
 }
 
 /// The reason why a request was refused.
@@ -71,11 +85,13 @@ pub(crate) enum QuorumRefusal {
     NoCluster,
     /// The node has stopped.
     Stopped,
+    /// The sender's log needs the table, for which this node has no storage.
+    NoTableStorage,
 }
 
-/// Encodes a request of a node whose log needs `log_protocol`. `None` if it is too large.
-pub(crate) fn encode_request(cluster: ClusterId, log_protocol: Option<u32>, request: QuorumRequest) -> Option<Bytes> {
-    encode(&RequestEnvelope { protocol: log_protocol.unwrap_or(PROTOCOL), cluster, request })
+/// Encodes a request of a node whose log has `log_format`. `None` if it is too large.
+pub(crate) fn encode_request(cluster: ClusterId, log_format: Option<u32>, request: QuorumRequest) -> Option<Bytes> {
+    encode(&RequestEnvelope { protocol: log_format.unwrap_or(PROTOCOL), cluster, request })
 }
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Option<Bytes> {
@@ -94,7 +110,7 @@ pub(crate) fn decode_request(from: NodeId, bytes: &[u8]) -> Option<RequestEnvelo
         return None;
     }
     let envelope: RequestEnvelope = postcard::from_bytes(bytes).ok()?;
-    let is_valid = matches!(envelope.protocol, PROTOCOL | V11..=PROTOCOL_VERSION)
+    let is_valid = matches!(envelope.protocol & !TABLE_FLAG, PROTOCOL | V11..=PROTOCOL_VERSION)
         && match &envelope.request {
             QuorumRequest::Append(append) => is_leader_vote(&append.vote, from) && is_consecutive(append),
             QuorumRequest::Vote(request) => !request.vote.committed && request.vote.leader_id.voted_for == Some(from),
@@ -103,7 +119,8 @@ pub(crate) fn decode_request(from: NodeId, bytes: &[u8]) -> Option<RequestEnvelo
                 is_leader_vote(&chunk.vote, from) && end.is_some_and(|end| end <= SNAPSHOT_BYTES_MAX)
             }
             QuorumRequest::Heartbeat { vote, .. } => is_leader_vote(vote, from),
-            QuorumRequest::PreVote(_) => true,
+            QuorumRequest::TablePage(page) => is_leader_vote(&page.vote, from),
+            QuorumRequest::PreVote(_) | QuorumRequest::HasTableStorage => true,
         };
     is_valid.then_some(envelope)
 }
