@@ -136,6 +136,52 @@ pub use starling_core::scaling::{Autoscaler, Demand, ScalingPlan, ScalingPolicy,
 pub use starling_core::share::{JobShare, Weight, WeightError};
 pub use starling_core::task_stream::{StreamPage, StreamWorker, TaskOutcome, TaskRecord};
 pub use starling_core::wire::{JobSummary, KeptName};
+/// Entities: an actor for each key, with durable state. Also topics, with publish and subscribe.
+///
+/// ```no_run
+/// use serde::{Deserialize, Serialize};
+/// use starling::entities::{Context, Durable, Entity, EntityError, Handler};
+///
+/// #[derive(Default, Serialize, Deserialize)]
+/// struct Cart {
+///     items: Vec<String>,
+/// }
+///
+/// impl Entity for Cart {
+///     const NAME: &str = "cart";
+/// }
+///
+/// impl Durable for Cart {}
+///
+/// #[derive(Serialize, Deserialize)]
+/// struct Add(String);
+///
+/// impl Handler<Add> for Cart {
+///     type Reply = usize;
+///
+///     async fn handle(&mut self, Add(item): Add, _: &mut Context<Cart>) -> usize {
+///         self.items.push(item);
+///         self.items.len()
+///     }
+/// }
+///
+/// starling::entity!(durable Cart: Add);
+///
+/// # async fn run(node: starling::Node) -> Result<(), EntityError> {
+/// let count = node.entity::<Cart>("user-42").send(Add("tea".into())).await?;
+/// # Ok(())
+/// # }
+/// # fn main() {}
+/// ```
+#[cfg(feature = "entities")]
+pub mod entities {
+    pub use starling_entities::{
+        Accepts, Context, Durable, Entities, Entity, EntityError, EntityRef, EntityStats, Epoch, Handler, MessageId,
+        Registered, StoredState, Subscription, Topic,
+    };
+}
+#[cfg(feature = "entities")]
+pub use starling_entities::entity;
 pub use starling_files as files;
 #[cfg(feature = "frame")]
 pub use starling_frame as frame;

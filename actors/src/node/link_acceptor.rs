@@ -41,6 +41,8 @@ pub(crate) struct LinkAcceptor {
     pub(crate) inboxes: Option<LeaderInboxes>,
     pub(crate) actors: Actors,
     pub(crate) snapshots: Arc<SnapshotServer>,
+    #[cfg(feature = "entities")]
+    pub(crate) entities: Option<starling_entities::embed::EntityService>,
     pub(crate) profiler: Arc<Profiler>,
     pub(crate) name: String,
     pub(crate) vitals: VitalsServer,
@@ -170,6 +172,19 @@ impl LinkAcceptor {
                 return coordination_actor::serve(link, session, is_new, inboxes.coordination).await;
             }
             (Ok(Hello::Directory), Some(inboxes)) => return directory_actor::serve(link, inboxes.directory).await,
+            #[cfg(feature = "entities")]
+            (Ok(Hello::Entities), _) if let Some(entities) = &self.entities => {
+                return entities.serve_calls(super::entities::connection(link));
+            }
+            #[cfg(feature = "entities")]
+            (Ok(Hello::EntitySession), Some(inboxes)) if let Some(entities) = &self.entities => {
+                let term = inboxes.term.borrow().unwrap_or_default();
+                return super::entities::serve_session(entities, link, term).await;
+            }
+            (Ok(Hello::EntitySession), Some(_)) => LinkRefusal::KeepsNothing(format!(
+                "the leader {:?} was built without the feature `entities`: every node that may lead needs it",
+                self.name
+            )),
             (Ok(_), _) => {
                 let leader = self.quorum_member.and_then(|member| member.leader()).or_else(|| self.leaders.known());
                 LinkRefusal::NotScheduler { leader: leader.filter(|(_, node)| *node != self.mesh.node()) }

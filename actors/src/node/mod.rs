@@ -10,6 +10,8 @@ mod coordination_actor;
 mod default_directory;
 mod directory_actor;
 mod draining;
+#[cfg(feature = "entities")]
+mod entities;
 mod execution_counters;
 mod failure_bursts;
 mod handle;
@@ -97,6 +99,8 @@ struct NodeParts {
     locations: Locations,
     /// The remote actors, which end with the node.
     actors: Actors,
+    #[cfg(feature = "entities")]
+    entities: entities::NodeEntities,
     /// The client that the node's tasks and actors share.
     node_client: Arc<NodeClient>,
     /// The actors that the cluster has spawned on this node.
@@ -356,10 +360,14 @@ impl NodeParts {
         if let Some(registration_task) = &self.registration_task {
             registration_task.abort();
         }
+        #[cfg(feature = "entities")]
+        self.entities.service.leave().await;
         tokio::join!(self.spawner.leave(), self.snapshots.flush_hosts());
         if let Some(quorum_member) = &self.quorum_member {
             quorum_member.quorum.clone().shutdown().await;
         }
+        #[cfg(feature = "entities")]
+        self.entities.service.close();
         self.actors.close();
         self.mesh.shutdown().await;
         // Deleting files may take long. This fails only if the runtime ends first, and then dropping the node closes

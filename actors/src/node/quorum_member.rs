@@ -19,6 +19,9 @@ use crate::node_config::NodeRole;
 use starling_link::Leaders;
 use starling_link::background::spawn;
 
+/// The file with the state of entities, in the data directory.
+#[cfg(feature = "entities")]
+const ENTITIES_FILE: &str = "quorum/entities.redb";
 /// The maximum number of candidates reported to the quorum.
 const CANDIDATES_MAX: usize = 16;
 /// The longest time that a starting node waits for a leader.
@@ -52,6 +55,8 @@ impl QuorumMember {
             data: data.map(|data| data.join("quorum")),
             rank: rank_of(local_member),
             voters_max,
+            #[cfg(feature = "entities")]
+            table: data.map(|data| Arc::new(starling_entities::embed::RedbStorage::new(data.join(ENTITIES_FILE))) as _),
             ..QuorumConfig::new(mesh.node())
         };
         let quorum = Quorum::start(config, Arc::new(MeshTransport::new(mesh.clone()))).await?;

@@ -126,6 +126,9 @@ struct Startup {
     inboxes: Option<LeaderInboxes>,
     /// True if the quorum has resumed from stored state.
     has_resumed: bool,
+    /// Set before links are accepted.
+    #[cfg(feature = "entities")]
+    entities: Option<starling_entities::embed::EntityService>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -167,6 +170,8 @@ impl Startup {
             quorum_member: None,
             inboxes: None,
             has_resumed: false,
+            #[cfg(feature = "entities")]
+            entities: None,
             tasks: Vec::new(),
         })
     }
@@ -184,6 +189,13 @@ impl Startup {
         let (snapshot_client, snapshots) = self.start_snapshots()?;
         let spawner = Arc::new(Spawner::new(self.host.arbiters(), node_client.clone(), snapshot_client.clone()));
         let directory_link = self.link_to_directory(&spawner);
+        #[cfg(feature = "entities")]
+        let entities = {
+            let quorum = self.quorum_member.as_ref().map(|member| member.quorum.clone());
+            let entities = super::entities::NodeEntities::start(&self.mesh, &self.leaders, self.config.role, quorum);
+            self.entities = Some(entities.service.clone());
+            entities
+        };
         // This comes before joining, because other nodes may open links immediately.
         self.accept_links(events, &node_client, &snapshots);
         self.join_cluster().await?;
@@ -208,6 +220,8 @@ impl Startup {
             store: self.store,
             locations: self.registry.locations,
             actors: self.actors,
+            #[cfg(feature = "entities")]
+            entities,
             node_client,
             host: self.host,
             spawner,
@@ -315,6 +329,8 @@ impl Startup {
             inboxes: self.inboxes.clone(),
             actors: self.actors.clone(),
             snapshots: snapshots.clone(),
+            #[cfg(feature = "entities")]
+            entities: self.entities.clone(),
             profiler: self.profiler.clone(),
             name: self.config.name.clone(),
             vitals: VitalsServer::new(&self.config, &self.mesh, &self.store, &self.counters),

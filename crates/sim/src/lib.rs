@@ -21,6 +21,7 @@
 //! - [`mesh`]: a separate simulation of membership with up to thousands of nodes.
 //! - [`shares`]: a separate simulation of weighted fair sharing between clients.
 //! - `election`: a separate simulation of leader election under faults. It needs the feature of that name.
+//! - `entities`: a separate simulation of entities under faults. It needs that feature too.
 //! - [`scale`]: the scheduler's cost with large jobs on very many workers.
 //! - [`mod@bench`]: a scheduler microbenchmark, for `sim bench` and the crate `bench`.
 
@@ -34,6 +35,8 @@ mod deposed;
 pub mod elastic;
 #[cfg(feature = "election")]
 pub mod election;
+#[cfg(feature = "election")]
+pub mod entities;
 mod failover;
 mod faults;
 mod final_phase;

@@ -42,6 +42,21 @@ enum SimCommand {
         #[arg(long)]
         trace: bool,
     },
+    /// Simulate entities on real quorums under faults, then healed. Needs a build with `--features election`.
+    Entities {
+        /// The number of seeds to run [default: 100, or 1 with --seed].
+        #[arg(long)]
+        seeds: Option<u64>,
+        /// The first seed, such as one that has failed before.
+        #[arg(long)]
+        seed: Option<u64>,
+        /// Write a line about every fault to standard error.
+        #[arg(long)]
+        trace: bool,
+        /// Let former owners of a shard write, to see the checks fail.
+        #[arg(long)]
+        no_fencing: bool,
+    },
     /// Simulate the membership of meshes under faults, then healed.
     Mesh {
         /// Measure meshes of these sizes instead, such as 10,100,1000. The memory grows with the square of the size.
@@ -119,6 +134,9 @@ fn main() -> ExitCode {
     match args.command {
         None => simulate(args.seed, args.seeds, args.trace),
         Some(SimCommand::Election { seeds, seed, trace }) => simulate_elections(seed, seeds, trace),
+        Some(SimCommand::Entities { seeds, seed, trace, no_fencing }) => {
+            simulate_entities(seed, seeds, trace, no_fencing)
+        }
         Some(SimCommand::Mesh { nodes, seeds, seed }) if nodes.is_empty() => {
             SeedRuns::run(seed, seeds, "cargo run -p sim -- mesh", sim::mesh::run_seed).report("mesh", "ms to heal", "")
         }
@@ -240,14 +258,41 @@ fn simulate_elections(first: Option<u64>, count: Option<u64>, is_traced: bool) -
     seeds.report("election", "terms/seed", &note)
 }
 
-/// Fails, and prints the command that runs the same elections.
+#[cfg(feature = "election")]
+fn simulate_entities(first: Option<u64>, count: Option<u64>, is_traced: bool, no_fencing: bool) -> ExitCode {
+    let mut total = sim::entities::EntityReport::new();
+    let run_one = |seed| {
+        let report = sim::entities::run_seed(seed, !no_fencing, is_traced.then_some(|line: &str| eprintln!("{line}")))?;
+        report.iter().for_each(|(name, count)| *total.entry(name).or_default() += count);
+        Ok(report.get("append").copied().unwrap_or(0))
+    };
+    let command = format!("cargo run -p sim --features election -- {}", entities_command(no_fencing));
+    let seeds = SeedRuns::run(first, count, &command, run_one);
+    seeds.report("entities", "changes/seed", &format!("{total:?}"))
+}
+
+fn entities_command(no_fencing: bool) -> &'static str {
+    if no_fencing { "entities --no-fencing" } else { "entities" }
+}
+
 #[cfg(not(feature = "election"))]
 fn simulate_elections(first: Option<u64>, count: Option<u64>, is_traced: bool) -> ExitCode {
+    report_missing_feature("election", first, count, is_traced)
+}
+
+#[cfg(not(feature = "election"))]
+fn simulate_entities(first: Option<u64>, count: Option<u64>, is_traced: bool, no_fencing: bool) -> ExitCode {
+    report_missing_feature(entities_command(no_fencing), first, count, is_traced)
+}
+
+/// Fails, and prints the command that runs the same simulation.
+#[cfg(not(feature = "election"))]
+fn report_missing_feature(command: &str, first: Option<u64>, count: Option<u64>, is_traced: bool) -> ExitCode {
     let seeds = count.map(|count| format!(" --seeds {count}")).unwrap_or_default();
     let seed = first.map(|first| format!(" --seed {first}")).unwrap_or_default();
     let trace = if is_traced { " --trace" } else { "" };
     eprintln!("error: this program was built without the feature `election`");
-    eprintln!("run: cargo run --release -p sim --features election -- election{seeds}{seed}{trace}");
+    eprintln!("run: cargo run --release -p sim --features election -- {command}{seeds}{seed}{trace}");
     ExitCode::FAILURE
 }
 

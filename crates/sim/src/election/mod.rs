@@ -8,12 +8,12 @@
 //!   fault injection and checks.
 //! - The checked properties: `election_safety`, `leader_completeness`, `convergence`.
 
-mod cluster;
+pub(crate) mod cluster;
 mod convergence;
-mod disk;
+pub(crate) mod disk;
 mod election_safety;
 mod leader_completeness;
-mod net;
+pub(crate) mod net;
 mod plan;
 mod run;
 
@@ -51,10 +51,15 @@ impl ElectionReport {
 
 /// Runs one seed to completion. An error describes the violated property.
 pub fn run_seed(seed: u64, trace: Option<fn(&str)>) -> Result<ElectionReport, String> {
+    run_on_paused_clock(run::run(seed, trace))
+}
+
+/// Runs a simulation in one thread. A panic is an error.
+pub(crate) fn run_on_paused_clock<T>(simulation: impl Future<Output = Result<T, String>>) -> Result<T, String> {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.map_err(|error| error.to_string())?;
-        runtime.block_on(run::run(seed, trace))
+        runtime.block_on(simulation)
     };
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());

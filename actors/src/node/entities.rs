@@ -1,0 +1,180 @@
+//! Runs entities on the mesh, and their handlers on threads of their own.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, sink, stream};
+use parking_lot::Mutex;
+use starling_core::ids::{NodeId, Term};
+use starling_core::protocol::V11;
+use starling_entities::embed::{ConnectError, Connection, EntityService, EntityType, Environment, ServiceConfig};
+use starling_entities::{Entities, EntityRef, Registered};
+use starling_link::question::{NotSpoken, check_every_node_speaks};
+use starling_link::{Hello, Leaders, Welcome, encode_one, no_leader_reason};
+use starling_quorum::Quorum;
+use starling_runtime::mesh::{Link, LinkSender, Mesh, MeshError};
+use starling_runtime::unix_time;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::time::timeout;
+
+use super::Node;
+use crate::node_config::NodeRole;
+
+/// The duration of one search for the leader, and of the diagnosis after a failed one.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(200);
+/// The least number of threads for handlers, so that one that blocks by mistake does not stop the others.
+const HANDLER_THREADS_MIN: usize = 4;
+
+impl Node {
+    /// The address of the entity of type `E` with this key, on whatever node it is.
+    pub fn entity<E: Registered>(&self, key: impl AsRef<str>) -> EntityRef<E> {
+        self.entities().entity(key)
+    }
+
+    /// The node's handle on entities and topics.
+    pub fn entities(&self) -> &Entities {
+        self.parts().entities.service.entities()
+    }
+}
+
+/// The entities of a node. Dropping this stops them.
+pub(super) struct NodeEntities {
+    pub(super) service: EntityService,
+    handlers: Arc<HandlerThreads>,
+}
+
+impl NodeEntities {
+    pub(super) fn start(mesh: &Mesh, leaders: &Leaders, role: NodeRole, quorum: Option<Quorum>) -> NodeEntities {
+        let handlers = Arc::new(HandlerThreads::default());
+        let environment = MeshEnvironment {
+            mesh: mesh.clone(),
+            leaders: leaders.clone(),
+            runtime: Handle::current(),
+            handlers: Arc::clone(&handlers),
+        };
+        let is_host = role != NodeRole::Scheduler;
+        let config = ServiceConfig { types: EntityType::linked(), is_host, quorum, is_fencing: true };
+        NodeEntities { service: EntityService::start(Box::new(environment), config), handlers }
+    }
+}
+
+impl Drop for NodeEntities {
+    fn drop(&mut self) {
+        self.service.close();
+        self.handlers.stop();
+    }
+}
+
+/// Accepts the session of a node with the leader of `term`.
+pub(super) async fn serve_session(service: &EntityService, link: Link, term: Term) {
+    if let Ok(welcome) = encode_one(&Welcome::Session { term })
+        && link.tx.send(welcome).await.is_ok()
+    {
+        service.serve_session(link.peer, connection(link));
+    }
+}
+
+pub(super) fn connection(link: Link) -> Connection {
+    let send = |tx: LinkSender, frame| async move { tx.send(frame).await.map(|()| tx).map_err(drop) };
+    let stream = stream::unfold(link.rx, |mut rx| async move { Some((rx.recv().await?, rx)) }).boxed();
+    Connection { sink: Box::pin(sink::unfold(link.tx, send)), stream }
+}
+
+struct MeshEnvironment {
+    mesh: Mesh,
+    leaders: Leaders,
+    runtime: Handle,
+    handlers: Arc<HandlerThreads>,
+}
+
+impl Environment for MeshEnvironment {
+    fn node(&self) -> NodeId {
+        self.mesh.node()
+    }
+
+    fn now_ms(&self) -> u64 {
+        unix_time::now_ms()
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        self.runtime.spawn(task);
+    }
+
+    fn spawn_handler(&self, task: BoxFuture<'static, ()>) {
+        self.handlers.handle().unwrap_or(&self.runtime).spawn(task);
+    }
+
+    fn connect(&self, node: NodeId) -> BoxFuture<'static, Result<Connection, String>> {
+        let mesh = self.mesh.clone();
+        async move { Hello::Entities.open(&mesh, node).await.map(connection).map_err(|error| error.to_string()) }
+            .boxed()
+    }
+
+    fn connect_to_leader(&self) -> BoxFuture<'static, Result<Connection, ConnectError>> {
+        connect_to_leader(self.mesh.clone(), self.leaders.clone()).boxed()
+    }
+
+    fn check_protocol(&self) -> BoxFuture<'static, Result<(), ConnectError>> {
+        let mesh = self.mesh.clone();
+        async move {
+            check_every_node_speaks(&mesh, Vec::new(), V11).await.map_err(|error| match error {
+                NotSpoken::Earlier(..) => ConnectError::Unsupported(error.to_string()),
+                NotSpoken::Unknown(..) => ConnectError::Unavailable(error.to_string()),
+            })
+        }
+        .boxed()
+    }
+}
+
+async fn connect_to_leader(mesh: Mesh, leaders: Leaders) -> Result<Connection, ConnectError> {
+    let problem = match leaders.open(&mesh, &Hello::EntitySession, SEARCH_TIMEOUT).await {
+        Ok(Some((_, Welcome::Refused(refusal)))) => return Err(ConnectError::Unsupported(refusal.to_string())),
+        Ok(Some((link, welcome))) => {
+            let term = welcome.term().unwrap_or_default();
+            let Connection { sink, stream } = connection(link);
+            let next_leader = async move { leaders.later_than(term).await };
+            return Ok(Connection { sink, stream: stream.take_until(next_leader).boxed() });
+        }
+        Err(error @ MeshError::NotAllowed { .. }) => return Err(ConnectError::Unsupported(error.to_string())),
+        Err(error @ MeshError::EarlierProtocol { node, .. })
+            if leaders.known().is_some_and(|(_, leader)| leader == node) =>
+        {
+            return Err(ConnectError::Unsupported(error.to_string()));
+        }
+        Err(error) => format!("no leader answers: {error}"),
+        Ok(None) => "the cluster has no leader: it needs a node of the role `auto` or `scheduler`".to_owned(),
+    };
+    let diagnosis = timeout(DIAGNOSIS_TIMEOUT, no_leader_reason(&mesh)).await.ok().flatten();
+    Err(ConnectError::Unavailable(diagnosis.unwrap_or(problem)))
+}
+
+/// The runtime of handlers, which starts with the first one. A busy handler there cannot delay Raft's heartbeats.
+#[derive(Default)]
+struct HandlerThreads {
+    /// `None` if the threads could not be started.
+    handle: OnceLock<Option<Handle>>,
+    runtime: Mutex<Option<Runtime>>,
+}
+
+impl HandlerThreads {
+    fn handle(&self) -> Option<&Handle> {
+        let start = || {
+            let threads = std::thread::available_parallelism().map_or(1, usize::from).max(HANDLER_THREADS_MIN);
+            let built =
+                Builder::new_multi_thread().worker_threads(threads).thread_name("entities").enable_all().build();
+            let runtime =
+                built.inspect_err(|error| tracing::warn!(%error, "entities share the node's threads")).ok()?;
+            Some(self.runtime.lock().insert(runtime).handle().clone())
+        };
+        self.handle.get_or_init(start).as_ref()
+    }
+
+    fn stop(&self) {
+        self.handle.get_or_init(|| None);
+        if let Some(runtime) = self.runtime.lock().take() {
+            runtime.shutdown_background();
+        }
+    }
+}

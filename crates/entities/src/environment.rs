@@ -1,0 +1,46 @@
+//! The network, the clock and the executors of a node.
+
+use std::pin::Pin;
+
+use bytes::Bytes;
+use futures::Sink;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use starling_core::ids::NodeId;
+
+/// Everything that entities need from a node.
+pub trait Environment: Send + Sync + 'static {
+    /// The id of this node.
+    fn node(&self) -> NodeId;
+    /// The Unix time in milliseconds.
+    fn now_ms(&self) -> u64;
+    /// Runs a task of this crate.
+    fn spawn(&self, task: BoxFuture<'static, ()>);
+    /// Runs a task with code of the program, which must not delay the tasks of [`spawn`](Environment::spawn).
+    fn spawn_handler(&self, task: BoxFuture<'static, ()>);
+    /// Opens a connection, which the other node passes to [`serve_calls`](crate::embed::EntityService::serve_calls).
+    fn connect(&self, node: NodeId) -> BoxFuture<'static, Result<Connection, String>>;
+    /// Opens a connection, which the leader passes to [`serve_session`](crate::embed::EntityService::serve_session).
+    fn connect_to_leader(&self) -> BoxFuture<'static, Result<Connection, ConnectError>>;
+    /// Fails, with the reason, unless every node can read the ledger entries of protocol 11.
+    fn check_protocol(&self) -> BoxFuture<'static, Result<(), ConnectError>>;
+}
+
+/// An ordered, reliable stream of frames in both directions. Dropping it closes it.
+#[allow(clippy::exhaustive_structs)]
+pub struct Connection {
+    /// Sends frames, and fails once the connection is closed.
+    pub sink: Pin<Box<dyn Sink<Bytes, Error = ()> + Send>>,
+    /// Receives frames until the connection is closed.
+    pub stream: BoxStream<'static, Bytes>,
+}
+
+/// The reason why entities cannot use the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::exhaustive_enums)]
+pub enum ConnectError {
+    /// It lasts until an operator acts, so calls fail at once.
+    Unsupported(String),
+    /// It may pass, so calls wait until their deadlines.
+    Unavailable(String),
+}

@@ -1,0 +1,214 @@
+//! Group commit: sends the loads and changes of all entities of a node to the coordinator, one batch at a time, and
+//! releases each answer when its batch is done. Changes of one entity in a batch are written once.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+
+use super::{Ownership, ReplyTo};
+use crate::error::EntityError;
+use crate::node::EntityNode;
+use crate::outbox::Outbox;
+use crate::receipts::Outcome;
+use crate::record::Record;
+use crate::router::CALL_OVERHEAD_BYTES;
+use crate::wire::{Batch, BatchDone, ToCoordinator, Write};
+
+/// The size of the writes, and the number of operations, at which a batch is full.
+pub(crate) const BATCH_BYTES: usize = 1024 * 1024;
+pub(crate) const BATCH_OPERATIONS_MAX: usize = 4096;
+/// The size of the uncommitted answers and states above which entities wait.
+const UNCOMMITTED_BYTES_MAX: usize = 128 * 1024 * 1024;
+
+/// The operations of a node's entities, in order.
+pub(crate) struct Committer {
+    /// Each running entity has at most one load in it, and `capacity` bounds the commits.
+    queue: Mutex<VecDeque<Operation>>,
+    wake: Notify,
+    capacity: Arc<Semaphore>,
+}
+
+/// The record of an entity in memory.
+pub(super) struct PendingRecord {
+    pub(super) record: Record,
+    /// True if it has a change that is in no batch yet.
+    pub(super) is_dirty: bool,
+    /// The number of times that it was put into a batch.
+    writes: u64,
+    /// The entity's time in the index of due times, as of the last batch.
+    indexed_due_ms: Option<u64>,
+}
+
+/// The outcome of a call.
+pub(super) struct Answer {
+    pub(super) reply_to: ReplyTo,
+    pub(super) sequence: u64,
+    pub(super) outcome: Outcome,
+}
+
+type Loaded = Result<Option<Bytes>, EntityError>;
+
+struct Operation {
+    ownership: Arc<Ownership>,
+    key: Arc<str>,
+    kind: OperationKind,
+}
+
+enum OperationKind {
+    Load(oneshot::Sender<Loaded>),
+    Commit {
+        record: Arc<Mutex<PendingRecord>>,
+        /// The number of writes of the record that must precede the answer.
+        writes: u64,
+        answer: Option<Answer>,
+        _permit: OwnedSemaphorePermit,
+    },
+}
+
+impl PendingRecord {
+    pub(super) fn new(record: Record) -> PendingRecord {
+        PendingRecord { indexed_due_ms: record.due_ms(), is_dirty: false, writes: 0, record }
+    }
+
+    /// Drops expired receipts, and returns whether the record must be written for that.
+    pub(super) fn purge(&mut self, now_ms: u64) -> bool {
+        self.record.receipts.expire(now_ms);
+        self.is_dirty |= self.indexed_due_ms.is_some() && self.indexed_due_ms != self.record.due_ms();
+        self.is_dirty
+    }
+
+    /// The write of the record, unless it has had this many. Later changes alone would fill each batch with a busy entity.
+    fn take_write(&mut self, writes: u64, fence: u32, key: &str) -> Option<Write> {
+        (self.writes < writes).then(|| {
+            (self.writes, self.is_dirty) = (writes, false);
+            let new_due_ms = self.record.due_ms();
+            let old_due_ms = std::mem::replace(&mut self.indexed_due_ms, new_due_ms);
+            Write { fence, key: key.to_owned(), record: self.record.encode(), old_due_ms, new_due_ms }
+        })
+    }
+}
+
+impl Committer {
+    pub(super) fn new() -> Committer {
+        Committer {
+            queue: Mutex::default(),
+            wake: Notify::new(),
+            capacity: Arc::new(Semaphore::new(UNCOMMITTED_BYTES_MAX)),
+        }
+    }
+
+    /// The stored record of an entity. `None` if the ownership has ended.
+    pub(super) async fn load(&self, ownership: &Arc<Ownership>, key: &Arc<str>) -> Option<Loaded> {
+        let (reply, loaded) = oneshot::channel();
+        self.push(ownership, key, OperationKind::Load(reply));
+        loaded.await.ok()
+    }
+
+    /// Queues an answer until the record is committed, or, if that has not changed, until the ownership is confirmed.
+    pub(super) async fn commit(
+        &self,
+        ownership: &Arc<Ownership>,
+        key: &Arc<str>,
+        record: &Arc<Mutex<PendingRecord>>,
+        answer: Option<Answer>,
+    ) {
+        let answer_bytes = answer.as_ref().and_then(|answer| answer.outcome.as_ref().ok()).map_or(0, Bytes::len);
+        let (state_bytes, writes) = {
+            let pending = record.lock();
+            let state_bytes = pending.record.state.as_ref().map_or(0, |(_, state)| state.len());
+            (state_bytes, pending.writes + u64::from(pending.is_dirty))
+        };
+        let bytes = (CALL_OVERHEAD_BYTES + answer_bytes + state_bytes) as u32;
+        if let Ok(permit) = Arc::clone(&self.capacity).acquire_many_owned(bytes).await {
+            self.push(
+                ownership,
+                key,
+                OperationKind::Commit { record: Arc::clone(record), writes, answer, _permit: permit },
+            );
+        }
+    }
+
+    fn push(&self, ownership: &Arc<Ownership>, key: &Arc<str>, kind: OperationKind) {
+        self.queue.lock().push_back(Operation { ownership: Arc::clone(ownership), key: Arc::clone(key), kind });
+        self.wake.notify_one();
+    }
+
+    /// Drops all operations. Their ownerships must have ended.
+    pub(crate) fn clear(&self) {
+        drop(std::mem::take(&mut *self.queue.lock()));
+    }
+
+    /// Sends batches on a session. Returns if the session must end.
+    pub(crate) async fn run(
+        &self,
+        node: &EntityNode,
+        outbox: &Outbox,
+        mut done: mpsc::Receiver<BatchDone>,
+    ) -> Option<()> {
+        loop {
+            let (batch, operations) = self.next_batch();
+            if operations.is_empty() {
+                self.wake.notified().await;
+                continue;
+            }
+            outbox.push(&ToCoordinator::Batch(batch));
+            self.finish(node, operations, done.recv().await?)?;
+        }
+    }
+
+    /// A batch, and its operations with the indices of their fences.
+    fn next_batch(&self) -> (Batch, Vec<(u32, Operation)>) {
+        let (mut batch, mut operations, mut fences, mut bytes) = (Batch::default(), Vec::new(), HashMap::new(), 0);
+        while bytes < BATCH_BYTES && operations.len() < BATCH_OPERATIONS_MAX {
+            let Some(operation) = self.queue.lock().pop_front() else { break };
+            if operation.ownership.is_over() {
+                continue;
+            }
+            let fence = *fences.entry(operation.ownership.fence.epoch).or_insert_with(|| {
+                batch.fences.push(operation.ownership.fence);
+                batch.fences.len() as u32 - 1
+            });
+            match &operation.kind {
+                OperationKind::Load(_) => batch.loads.push((fence, operation.key.to_string())),
+                OperationKind::Commit { record, writes, .. } => {
+                    if let Some(write) = record.lock().take_write(*writes, fence, &operation.key) {
+                        bytes += write.bytes(operation.ownership.type_name);
+                        batch.writes.push(write);
+                    }
+                }
+            }
+            operations.push((fence, operation));
+        }
+        (batch, operations)
+    }
+
+    /// Releases the answers of a batch. `None` if the coordinator has taken a shard away that this node still holds.
+    fn finish(&self, node: &EntityNode, operations: Vec<(u32, Operation)>, done: BatchDone) -> Option<()> {
+        let (mut loaded, mut postponed) = (done.loaded.map(Vec::into_iter), Vec::new());
+        for (fence, Operation { ownership, key, kind }) in operations {
+            let is_current = *done.is_current.get(fence as usize)?;
+            if !is_current && !ownership.is_over() {
+                return None;
+            }
+            match kind {
+                OperationKind::Load(reply) => {
+                    match loaded.as_mut().map(Iterator::next).map_err(|error| error.clone()).transpose() {
+                        // An error means that the entity's task was cancelled.
+                        Some(record) if is_current => drop(reply.send(record)),
+                        _ => postponed.push(Operation { ownership, key, kind: OperationKind::Load(reply) }),
+                    }
+                }
+                OperationKind::Commit { answer: Some(Answer { reply_to, sequence, outcome }), .. } if is_current => {
+                    reply_to.answer(node, ownership.request_id(&key, sequence), outcome);
+                }
+                OperationKind::Commit { .. } => {}
+            }
+        }
+        // Loads of large states go last, so that they do not hold up commits.
+        self.queue.lock().extend(postponed);
+        Some(())
+    }
+}

@@ -1,0 +1,415 @@
+//! The shards that a node owns, and the mailboxes of their entities. An entity has a task only while it has messages.
+//!
+//! ```text
+//!            a message             its mailbox is empty
+//! passive ------------> running <----------------------> idle ----------> passive
+//!          (load state)                a message               idle timeout or limit
+//! ```
+//!
+//! - `activation`: runs an entity. `committer`: its loads and commits. `passivation`: removes idle entities.
+//! - `serve`: the connections of other nodes' routers.
+
+mod activation;
+mod committer;
+pub(crate) mod passivation;
+pub(crate) mod serve;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{AbortHandle, Abortable, FutureExt};
+use lru::LruCache;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::{Instant, sleep};
+
+use self::activation::Activation;
+use self::committer::Committer;
+pub(crate) use self::committer::{BATCH_BYTES, BATCH_OPERATIONS_MAX};
+use crate::entity_ref::DEADLINE_MAX;
+use crate::error::EntityError;
+use crate::ids::{EntityId, Epoch, MessageId, SHARDS, shard_of};
+use crate::node::{EntityNode, EntityStats};
+use crate::outbox::Outbox;
+use crate::receipts::Outcome;
+use crate::registry::{EntityType, HandlerFn};
+use crate::router::{self, CALL_OVERHEAD_BYTES};
+use crate::wire::{Fence, Request, RequestId, ShardRoute, ToCoordinator, ToRouter};
+
+/// The bounds of one mailbox. Each sending node may fill a sixteenth of the first, and an eighth of the second.
+const MAILBOX_MESSAGES_MAX: usize = 16_384;
+const MAILBOX_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The bound of all mailboxes together.
+const QUEUED_BYTES_MAX: usize = 1024 * 1024 * 1024;
+/// The time that running handlers get to finish before their shard moves. Its other entities wait meanwhile.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The entities of a node.
+pub(crate) struct Host {
+    /// The shards of the first type, then those of the second, and so on. `None` unless this node owns it.
+    shards: Vec<Mutex<Option<Shard>>>,
+    /// The node has applied all assignments up to this epoch.
+    pub(crate) routes_version: watch::Sender<Epoch>,
+    /// Has a permit for each free byte of [`QUEUED_BYTES_MAX`].
+    capacity: Arc<Semaphore>,
+    /// The number and the size of entities above which some are passivated.
+    pub(crate) limits: Mutex<(usize, usize)>,
+    pub(crate) committer: Committer,
+}
+
+struct Shard {
+    /// Each running entity and each uncommitted operation has a clone.
+    ownership: Arc<Ownership>,
+    is_draining: bool,
+    entities: LruCache<Arc<str>, Slot>,
+    /// The total of [`Slot::bytes`].
+    bytes: usize,
+}
+
+/// A node's ownership of a shard in one epoch.
+struct Ownership {
+    fence: Fence,
+    type_name: &'static str,
+    is_over: AtomicBool,
+}
+
+/// An entity in memory.
+struct Slot {
+    state: SlotState,
+    last_used: Instant,
+    /// The size of the entity when it was last idle.
+    bytes: usize,
+}
+
+enum SlotState {
+    /// `None` only while the entity is being started.
+    Idle(Option<Box<Activation>>),
+    Running(Box<Mailbox>),
+}
+
+/// The queue of a running entity. Dropping it cancels the entity's task.
+struct Mailbox {
+    calls: VecDeque<IncomingCall>,
+    /// The size of `calls`.
+    bytes: usize,
+    /// The leader's time, if reminders are due.
+    wake_ms: Option<u64>,
+    /// The call that is being handled.
+    current: Option<MessageId>,
+    task: Option<AbortHandle>,
+}
+
+struct IncomingCall {
+    id: MessageId,
+    first_unanswered: u64,
+    is_resent: bool,
+    deadline: Instant,
+    handler: HandlerFn,
+    payload: Bytes,
+    reply_to: ReplyTo,
+    _permit: OwnedSemaphorePermit,
+}
+
+/// The next thing that an entity handles.
+enum Work {
+    Call(IncomingCall),
+    Reminders { now_ms: u64 },
+}
+
+/// The router that waits for a call.
+pub(crate) enum ReplyTo {
+    Local,
+    Remote(Arc<Outbox>),
+}
+
+impl ReplyTo {
+    fn answer(&self, node: &EntityNode, request: RequestId<'_>, outcome: Outcome) {
+        match self {
+            ReplyTo::Local => router::answer(node, request, outcome),
+            ReplyTo::Remote(outbox) => outbox.push(&ToRouter::Answer(request, outcome)),
+        }
+    }
+
+    fn reject(&self, node: &EntityNode, request: RequestId<'_>, error: EntityError) {
+        match self {
+            ReplyTo::Local => router::reject(node, request, error),
+            ReplyTo::Remote(outbox) => outbox.push(&ToRouter::Rejection(request, error)),
+        }
+    }
+}
+
+impl Host {
+    pub(crate) fn new(types: usize) -> Host {
+        Host {
+            shards: (0..types * SHARDS).map(|_| Mutex::default()).collect(),
+            routes_version: watch::Sender::default(),
+            capacity: Arc::new(Semaphore::new(QUEUED_BYTES_MAX)),
+            limits: Mutex::new((2_000_000, 1024 * 1024 * 1024)),
+            committer: Committer::new(),
+        }
+    }
+
+    fn shard(&self, type_index: usize, shard: u8) -> &Mutex<Option<Shard>> {
+        &self.shards[type_index * SHARDS + usize::from(shard)]
+    }
+
+    /// Runs a function on the shard of an ownership, unless that is over.
+    fn with_shard<T>(&self, ownership: &Arc<Ownership>, function: impl FnOnce(&mut Shard) -> T) -> Option<T> {
+        let mut shard = self.shard(ownership.type_index(), ownership.fence.shard).lock();
+        shard.as_mut().filter(|shard| Arc::ptr_eq(&shard.ownership, ownership)).map(function)
+    }
+
+    pub(crate) fn stats(&self) -> EntityStats {
+        let mut stats = EntityStats::default();
+        for shard in &self.shards {
+            if let Some(shard) = &*shard.lock() {
+                stats.shards += 1;
+                stats.active += shard.entities.len();
+                stats.bytes += shard.bytes;
+            }
+        }
+        stats
+    }
+
+    /// The shards that the node wants to keep. Between sessions it has only volatile ones.
+    pub(crate) fn claims(&self) -> Vec<Fence> {
+        let claim = |shard: &Shard| (!shard.is_draining).then_some(shard.ownership.fence);
+        self.shards.iter().filter_map(|shard| shard.lock().as_ref().and_then(claim)).collect()
+    }
+}
+
+impl Ownership {
+    fn type_index(&self) -> usize {
+        self.fence.type_index as usize
+    }
+
+    fn request_id<'a>(&self, key: &'a str, sequence: u64) -> RequestId<'a> {
+        RequestId { type_name: self.type_name, key, sequence, epoch: self.fence.epoch }
+    }
+
+    fn is_over(&self) -> bool {
+        self.is_over.load(Ordering::SeqCst)
+    }
+}
+
+impl Shard {
+    /// The mailbox of an entity. Starts its task unless it is running.
+    fn mailbox(&mut self, node: &Arc<EntityNode>, key: &str, now: Instant) -> &mut Mailbox {
+        let key = match self.entities.get_key_value(key) {
+            Some((key, _)) => Arc::clone(key),
+            None => Arc::from(key),
+        };
+        let ownership = &self.ownership;
+        let start = |activation| {
+            let (task, registration) = AbortHandle::new_pair();
+            let run = activation::run(Arc::clone(node), Arc::clone(ownership), Arc::clone(&key), activation);
+            node.environment.spawn_handler(Box::pin(Abortable::new(run, registration).map(drop)));
+            let calls = VecDeque::with_capacity(1);
+            SlotState::Running(Box::new(Mailbox { calls, bytes: 0, wake_ms: None, current: None, task: Some(task) }))
+        };
+        let slot =
+            self.entities.get_or_insert_mut(Arc::clone(&key), || Slot { state: start(None), last_used: now, bytes: 0 });
+        slot.last_used = now;
+        if let SlotState::Idle(activation) = &mut slot.state {
+            slot.state = start(activation.take());
+        }
+        match &mut slot.state {
+            SlotState::Running(mailbox) => mailbox,
+            SlotState::Idle(_) => unreachable!("the entity was just started"),
+        }
+    }
+
+    fn running_mailbox(&mut self, key: &str) -> Option<&mut Mailbox> {
+        match &mut self.entities.peek_mut(key)?.state {
+            SlotState::Running(mailbox) => Some(mailbox),
+            SlotState::Idle(_) => None,
+        }
+    }
+
+    /// Takes an entity's next work. If there is none, the entity becomes idle, and its task must end.
+    fn next_work(&mut self, key: &str, activation: &mut Option<Box<Activation>>) -> Option<Work> {
+        let now = Instant::now();
+        let slot = self.entities.get_mut(key)?;
+        let SlotState::Running(mailbox) = &mut slot.state else { return None };
+        slot.last_used = now;
+        // The next owner gets the calls of a draining shard from their routers.
+        if let Some(work) = mailbox.pop(now).filter(|_| !self.is_draining) {
+            return Some(work);
+        }
+        mailbox.task = None;
+        let activation = activation.take()?;
+        let bytes = activation.bytes();
+        self.bytes = self.bytes - std::mem::replace(&mut slot.bytes, bytes) + bytes;
+        slot.state = SlotState::Idle(Some(activation));
+        None
+    }
+}
+
+impl Mailbox {
+    fn pop(&mut self, now: Instant) -> Option<Work> {
+        self.drop_expired(now);
+        // Reminders and calls take turns, since a slow periodic reminder is always due.
+        let was_call = self.current.take().is_some();
+        if let Some(now_ms) = self.wake_ms.take_if(|_| was_call || self.calls.is_empty()) {
+            return Some(Work::Reminders { now_ms });
+        }
+        let call = self.calls.pop_front()?;
+        self.bytes -= call.payload.len();
+        self.current = Some(call.id);
+        Some(Work::Call(call))
+    }
+
+    fn is_full(&self) -> bool {
+        self.calls.len() >= MAILBOX_MESSAGES_MAX || self.bytes >= MAILBOX_BYTES_MAX
+    }
+
+    /// Removes and returns the calls that match.
+    fn extract(&mut self, matches: impl Fn(&IncomingCall) -> bool) -> VecDeque<IncomingCall> {
+        let extracted: VecDeque<_>;
+        (extracted, self.calls) = std::mem::take(&mut self.calls).into_iter().partition(matches);
+        self.bytes -= extracted.iter().map(|call| call.payload.len()).sum::<usize>();
+        extracted
+    }
+
+    /// Drops the oldest calls as far as their senders have given them up.
+    fn drop_expired(&mut self, now: Instant) {
+        while let Some(call) = self.calls.pop_front_if(|call| call.deadline <= now) {
+            self.bytes -= call.payload.len();
+        }
+    }
+}
+
+impl Drop for Mailbox {
+    fn drop(&mut self) {
+        if let Some(task) = &self.task {
+            task.abort();
+        }
+    }
+}
+
+/// Queues a request for its entity. A request of another epoch is ignored.
+pub(crate) fn deliver(
+    node: &Arc<EntityNode>,
+    type_index: usize,
+    request: Request<'_>,
+    reply_to: ReplyTo,
+    now: Instant,
+) -> Result<(), EntityError> {
+    let Request { key, epoch, id, first_unanswered, timeout_ms, is_resent, message, payload, .. } = request;
+    let mut shard = node.host.shard(type_index, shard_of(key)).lock();
+    let Some(shard) = shard.as_mut().filter(|shard| shard.ownership.fence.epoch == epoch && !shard.is_draining) else {
+        return Ok(());
+    };
+    let handler = node.types[type_index].handler(message)?;
+    let bytes = (CALL_OVERHEAD_BYTES + payload.len()) as u32;
+    let permit = Arc::clone(&node.host.capacity).try_acquire_many_owned(bytes).map_err(|_| EntityError::Full)?;
+    let mailbox = shard.mailbox(node, key, now);
+    mailbox.drop_expired(now);
+    if mailbox.is_full() {
+        return Err(EntityError::Full);
+    }
+    let deadline = now + Duration::from_millis(timeout_ms.into()).min(DEADLINE_MAX);
+    mailbox.bytes += payload.len();
+    mailbox.calls.push_back(IncomingCall {
+        id,
+        first_unanswered,
+        is_resent,
+        deadline,
+        handler,
+        payload,
+        reply_to,
+        _permit: permit,
+    });
+    Ok(())
+}
+
+/// Lets an entity handle its due reminders.
+pub(crate) fn wake(node: &Arc<EntityNode>, entity: &EntityId, now_ms: u64) {
+    with_shard_of(node, entity, |shard| {
+        (!shard.is_draining).then(|| shard.mailbox(node, &entity.key, Instant::now()).wake_ms = Some(now_ms))
+    });
+}
+
+/// Returns whether a call is in the entity's mailbox or in its handler.
+pub(crate) fn is_unhandled(node: &EntityNode, entity: &EntityId, call: MessageId) -> bool {
+    let has_call =
+        |mailbox: &mut Mailbox| mailbox.current == Some(call) || mailbox.calls.iter().any(|other| other.id == call);
+    with_shard_of(node, entity, |shard| shard.running_mailbox(&entity.key).map(has_call)).unwrap_or(false)
+}
+
+/// Rejects the call from the first entity of a cycle to the second, unless its handler has started.
+pub(crate) fn break_cycle(node: &EntityNode, call: MessageId, cycle: &[EntityId]) {
+    let Some(entity) = cycle.get(1) else { return };
+    let withdraw = |shard: &mut Shard| {
+        let copies = shard.running_mailbox(&entity.key)?.extract(|other| other.id == call);
+        Some((copies, shard.ownership.request_id(&entity.key, call.sequence)))
+    };
+    let Some((copies, request)) = with_shard_of(node, entity, withdraw) else { return };
+    for copy in copies {
+        copy.reply_to.reject(node, request, EntityError::Cycle(cycle.iter().map(EntityId::to_string).collect()));
+    }
+}
+
+fn with_shard_of<T>(node: &EntityNode, entity: &EntityId, function: impl FnOnce(&mut Shard) -> Option<T>) -> Option<T> {
+    node.host.shard(node.find_type(&entity.type_name)?, shard_of(&entity.key)).lock().as_mut().and_then(function)
+}
+
+/// Applies the coordinator's route of a shard. `None` if this node does not own it.
+pub(crate) fn assign(node: &Arc<EntityNode>, type_index: usize, index: u8, route: Option<ShardRoute>) {
+    let mut shard = node.host.shard(type_index, index).lock();
+    if let Some(former) = shard.take_if(|shard| Some(shard.ownership.fence.epoch) != route.map(|route| route.epoch)) {
+        release(node, former);
+    }
+    let Some(route) = route.filter(|_| !node.closed.is_cancelled()) else { return };
+    let fence = Fence { type_index: type_index as u32, shard: index, epoch: route.epoch };
+    match shard.as_mut() {
+        None if route.is_draining => node.session.send(&ToCoordinator::Released(fence)),
+        None => {
+            let ownership =
+                Arc::new(Ownership { fence, type_name: node.types[type_index].name, is_over: AtomicBool::new(false) });
+            *shard = Some(Shard { ownership, is_draining: false, entities: LruCache::unbounded(), bytes: 0 });
+        }
+        Some(shard) if route.is_draining && !shard.is_draining => {
+            shard.is_draining = true;
+            node.spawn(drain(Arc::clone(node), Arc::clone(&shard.ownership)));
+        }
+        Some(_) => {}
+    }
+}
+
+/// Releases a shard once its running handlers have finished and their changes are committed.
+async fn drain(node: Arc<EntityNode>, ownership: Arc<Ownership>) {
+    let deadline = Instant::now() + DRAIN_TIMEOUT;
+    // The shard and this task have a reference each.
+    while Arc::strong_count(&ownership) > 2 && Instant::now() < deadline {
+        sleep(DRAIN_POLL_INTERVAL).await;
+    }
+    let mut shard = node.host.shard(ownership.type_index(), ownership.fence.shard).lock();
+    if let Some(drained) = shard.take_if(|shard| Arc::ptr_eq(&shard.ownership, &ownership)) {
+        release(&node, drained);
+        node.session.send(&ToCoordinator::Released(ownership.fence));
+    }
+}
+
+/// Drops all shards of the types that match.
+pub(crate) fn release_all(node: &EntityNode, matches: fn(&EntityType) -> bool) {
+    for (shards, _) in node.host.shards.chunks(SHARDS).zip(&node.types).filter(|(_, definition)| matches(definition)) {
+        shards.iter().filter_map(|shard| shard.lock().take()).for_each(|shard| release(node, shard));
+    }
+}
+
+fn release(node: &EntityNode, shard: Shard) {
+    shard.ownership.is_over.store(true, Ordering::SeqCst);
+    if !shard.entities.is_empty() {
+        drop_on_handler_thread(node, shard);
+    }
+}
+
+/// The destructors of entities are the program's code.
+fn drop_on_handler_thread(node: &EntityNode, entities: impl Send + 'static) {
+    node.environment.spawn_handler(Box::pin(async move { drop(entities) }));
+}

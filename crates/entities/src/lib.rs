@@ -1,0 +1,58 @@
+//! Entities: an actor for each key, with durable state. `docs/entities.md` is the manual, and
+//! `docs/internals/entities.md` explains why an acknowledged change survives.
+//!
+//! ```text
+//! EntityRef -> router ==link==> host -> activation -> committer ==session==> coordinator -> Raft log -> redb
+//!                ^                                        |                       |
+//!                +------- the answer, once committed -----+                       |
+//!                +--------------------------- the owner of each shard ------------+
+//! ```
+//!
+//! - `entity`, `context`, `entity_ref`, `topics`, `error`: what programs use. `registry`: entity types, type-erased.
+//! - `router`: a node's unanswered calls, which it resends when a shard moves. `host`: a node's active entities.
+//! - `session`: a node's link to the `coordinator`, which runs on the leader, assigns shards and writes the table.
+//! - `record`, `receipts`, `storage`: the stored form. `wire`, `outbox`, `codec`: the messages.
+//! - `environment`: the network, the clock and the executors, which the node or the simulator provides.
+
+// Programs can name this crate's public types, so new ones must be able to grow.
+#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
+
+mod codec;
+mod context;
+mod coordinator;
+mod entity;
+mod entity_ref;
+mod environment;
+mod error;
+mod host;
+mod ids;
+#[cfg(test)]
+mod layout_tests;
+mod node;
+mod outbox;
+mod receipts;
+mod record;
+mod registry;
+mod router;
+mod session;
+mod storage;
+mod topics;
+mod wire;
+
+pub use context::Context;
+pub use entity::{Accepts, Durable, Entity, Handler, Registered, StoredState};
+pub use entity_ref::EntityRef;
+pub use error::EntityError;
+pub use ids::{Epoch, MessageId};
+pub use node::{Entities, EntityStats};
+pub use topics::{Subscription, Topic};
+
+/// What a node or the simulator needs to run entities.
+#[doc(hidden)]
+pub mod embed {
+    pub use crate::environment::{ConnectError, Connection, Environment};
+    pub use crate::node::{EntityService, ServiceConfig};
+    pub use crate::registry::{EntityType, HandlerDef, Persistence, Registration};
+    pub use crate::storage::RedbStorage;
+    pub use inventory;
+}

@@ -1,0 +1,214 @@
+//! The entities of one node: [`Entities`] for the program, and [`EntityService`] for the node that runs them.
+
+use std::fmt;
+use std::sync::{Arc, Once};
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use starling_core::ids::NodeId;
+use starling_quorum::Quorum;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::coordinator::Coordinators;
+use crate::entity::Registered;
+use crate::entity_ref::EntityRef;
+use crate::environment::{Connection, Environment};
+use crate::error::EntityError;
+use crate::host::{self, Host};
+use crate::ids::EntityId;
+use crate::registry::EntityType;
+use crate::router::{self, Router};
+use crate::session::{self, Session};
+use crate::topics::{Topic, Topics};
+
+/// The longest time for each of the two steps of leaving: the node's own calls, and the handover of its shards.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+const LEAVE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A node's handle on the entities and topics of its cluster. Clones are cheap, and do not keep the node running.
+#[derive(Clone)]
+pub struct Entities {
+    pub(crate) node: Arc<EntityNode>,
+}
+
+/// The entities that a node hosts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EntityStats {
+    /// The number of shards that the node owns. Each type has 256 in the cluster.
+    pub shards: usize,
+    /// The number of entities in memory.
+    pub active: usize,
+    /// The size of their encoded states and stored answers.
+    pub bytes: usize,
+}
+
+impl Entities {
+    /// The address of the entity of type `E` with this key.
+    pub fn entity<E: Registered>(&self, key: impl AsRef<str>) -> EntityRef<E> {
+        EntityRef::new(self.clone(), key.as_ref().into())
+    }
+
+    /// The topic with this name, whose messages have the type `M`.
+    pub fn topic<M: Serialize + DeserializeOwned>(&self, name: impl AsRef<str>) -> Topic<M> {
+        self.node.start();
+        Topic::new(Arc::clone(&self.node), name.as_ref().into())
+    }
+
+    /// Sets the limits of [`EntityStats::active`] and [`EntityStats::bytes`], above which this node passivates the
+    /// least recently used entities. The defaults are 2,000,000 and 1 GiB.
+    pub fn set_limits(&self, active_max: usize, bytes_max: usize) {
+        *self.node.host.limits.lock() = (active_max, bytes_max);
+    }
+
+    /// The entities that this node hosts now.
+    pub fn stats(&self) -> EntityStats {
+        self.node.host.stats()
+    }
+}
+
+impl fmt::Debug for Entities {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Entities").field("types", &self.node.types).finish_non_exhaustive()
+    }
+}
+
+/// The state that all parts of a node share. A lock of the router may be held while one of the host is taken.
+pub(crate) struct EntityNode {
+    pub(crate) environment: Box<dyn Environment>,
+    /// The types of this program. Other fields are indexed alike.
+    pub(crate) types: Vec<&'static EntityType>,
+    pub(crate) is_host: bool,
+    pub(crate) router: Router,
+    pub(crate) host: Host,
+    pub(crate) session: Session,
+    pub(crate) topics: Topics,
+    pub(crate) closed: CancellationToken,
+    started: Once,
+}
+
+impl EntityNode {
+    /// Starts the background tasks. A node that uses no entities and no topics has none.
+    fn start(self: &Arc<EntityNode>) {
+        self.started.call_once(|| {
+            self.spawn(session::run(Arc::clone(self)));
+            self.spawn(router::run_timer(Arc::clone(self)));
+            self.spawn(host::passivation::run(Arc::clone(self)));
+        });
+    }
+
+    /// Runs a task until it ends or the node is closed.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let task = self.closed.clone().run_until_cancelled_owned(Box::pin(task));
+        self.environment.spawn(Box::pin(async move {
+            task.await;
+        }));
+    }
+
+    pub(crate) fn type_index(&self, definition: &'static EntityType) -> Result<usize, EntityError> {
+        self.types.iter().position(|known| std::ptr::eq(*known, definition)).ok_or_else(|| {
+            EntityError::Invalid(format!("two entity types have the NAME {:?}: change one", definition.name))
+        })
+    }
+
+    pub(crate) fn find_type(&self, name: &str) -> Option<usize> {
+        self.types.iter().position(|definition| definition.name == name)
+    }
+
+    pub(crate) fn entity_id(&self, type_index: usize, key: Arc<str>) -> EntityId {
+        EntityId { type_name: self.types[type_index].name.into(), key }
+    }
+}
+
+/// The settings of an [`EntityService`].
+#[allow(clippy::exhaustive_structs)]
+pub struct ServiceConfig {
+    /// The entity types of the program.
+    pub types: Vec<&'static EntityType>,
+    /// False if the node only sends messages.
+    pub is_host: bool,
+    /// The node's quorum, if it may lead.
+    pub quorum: Option<Quorum>,
+    /// False lets former owners of a shard write. Only the simulator does that, to test its own checks.
+    pub is_fencing: bool,
+}
+
+/// Runs the entities of a node, and the coordinator while the node leads.
+#[derive(Clone)]
+pub struct EntityService {
+    entities: Entities,
+    coordinators: Option<Arc<Coordinators>>,
+}
+
+impl EntityService {
+    /// Creates the service, and starts it if the program has entity types.
+    pub fn start(environment: Box<dyn Environment>, config: ServiceConfig) -> EntityService {
+        let ServiceConfig { types: all_types, is_host, quorum, is_fencing } = config;
+        let is_unique = |name| all_types.iter().filter(|other| other.name == name).count() == 1;
+        let types: Vec<_> = all_types.iter().copied().filter(|definition| is_unique(definition.name)).collect();
+        let node = Arc::new(EntityNode {
+            environment,
+            is_host,
+            router: Router::new(types.len()),
+            host: Host::new(types.len()),
+            session: Session::new(),
+            topics: Topics::default(),
+            closed: CancellationToken::new(),
+            started: Once::new(),
+            types,
+        });
+        if !node.types.is_empty() {
+            node.start();
+        }
+        let coordinators = quorum.map(|quorum| Arc::new(Coordinators::new(Arc::clone(&node), quorum, is_fencing)));
+        EntityService { entities: Entities { node }, coordinators }
+    }
+
+    /// The program's handle.
+    pub fn entities(&self) -> &Entities {
+        &self.entities
+    }
+
+    /// Serves the calls and publications of another node.
+    pub fn serve_calls(&self, connection: Connection) {
+        let node = &self.entities.node;
+        node.spawn(host::serve::run(Arc::clone(node), connection));
+    }
+
+    /// Serves the session of a node, or closes the connection if this node does not lead.
+    pub fn serve_session(&self, peer: NodeId, connection: Connection) {
+        if let Some(coordinator) = self.coordinators.as_ref().and_then(|coordinators| coordinators.current()) {
+            self.entities.node.spawn(coordinator.serve(peer, connection));
+        }
+    }
+
+    /// Waits for the answers to this node's calls, and hands its shards to other nodes. Without a leader, neither can
+    /// finish, so it does not wait.
+    pub async fn leave(&self) {
+        let node = &self.entities.node;
+        let wait_until = async |is_done: fn(&EntityNode) -> bool| {
+            let done = async {
+                while !is_done(node) && node.session.is_connected() {
+                    sleep(LEAVE_POLL_INTERVAL).await;
+                }
+            };
+            if timeout(LEAVE_TIMEOUT, done).await.is_err() {
+                tracing::warn!("the node leaves before all calls to entities have finished");
+            }
+        };
+        wait_until(|node| node.router.is_idle()).await;
+        node.session.leave();
+        wait_until(|node| node.host.stats().shards == 0 && node.router.is_sent()).await;
+    }
+
+    /// Stops all tasks and entities. Calls then fail with [`EntityError::Closed`].
+    pub fn close(&self) {
+        let node = &self.entities.node;
+        node.closed.cancel();
+        node.router.close();
+        host::release_all(node, |_| true);
+        node.host.committer.clear();
+    }
+}

@@ -1,0 +1,118 @@
+//! The rows that entities store in the quorum's table.
+//!
+//! | key | value |
+//! |---|---|
+//! | `e`, the length of the type's name, that name, the entity's key | [`FORMAT`] and a [`Record`], in postcard's encoding |
+//! | `r`, a due time as 8 big-endian bytes, then as above | empty |
+
+use bytes::{BufMut, Bytes};
+use serde::{Deserialize, Serialize};
+
+use crate::ids::EntityId;
+use crate::receipts::Receipts;
+
+/// The version of the encoding of a record.
+const FORMAT: u8 = 1;
+/// The first byte of all keys in the index of due times.
+pub(crate) const DUE_PREFIX: &[u8] = b"r";
+
+/// Everything that is stored about one entity.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    /// The version of the state, and its CBOR. `None` if it was never changed, or was deleted.
+    pub(crate) state: Option<(u32, Bytes)>,
+    pub(crate) reminders: Vec<Reminder>,
+    pub(crate) receipts: Receipts,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Reminder {
+    pub(crate) name: String,
+    /// Unix time.
+    pub(crate) due_ms: u64,
+    pub(crate) period_ms: Option<u64>,
+}
+
+impl Record {
+    /// The value of the row. `None` if there is nothing to store.
+    pub(crate) fn encode(&self) -> Option<Bytes> {
+        let is_empty = self.state.is_none() && self.due_ms().is_none();
+        (!is_empty).then(|| postcard::to_stdvec(&(FORMAT, self)).expect("a record has only known lengths").into())
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Record, String> {
+        match bytes.split_first() {
+            Some((&FORMAT, rest)) => postcard::from_bytes(rest).map_err(|error| format!("it is damaged: {error}")),
+            _ => Err("a later release of Starling wrote it".to_owned()),
+        }
+    }
+
+    /// The time at which the entity must be woken: for a reminder, or to remove the receipts of a deleted state.
+    pub(crate) fn due_ms(&self) -> Option<u64> {
+        let first_reminder = self.reminders.iter().map(|reminder| reminder.due_ms).min();
+        first_reminder.or_else(|| self.receipts.expiry_ms().filter(|_| self.state.is_none()))
+    }
+}
+
+/// The key of an entity's record. The name has at most 255 bytes.
+pub(crate) fn record_key(type_name: &str, key: &str) -> Bytes {
+    with_entity(b"e", type_name, key)
+}
+
+/// The key of an entity in the index of due times.
+pub(crate) fn due_key(due_ms: u64, type_name: &str, key: &str) -> Bytes {
+    with_entity(&due_bound(due_ms), type_name, key)
+}
+
+/// A key above those of all earlier due times, and below all others.
+pub(crate) fn due_bound(due_ms: u64) -> Bytes {
+    [DUE_PREFIX, &due_ms.to_be_bytes()].concat().into()
+}
+
+/// The entity of a [`due_key`].
+pub(crate) fn parse_due_key(row_key: &[u8]) -> Option<EntityId> {
+    let (length, rest) = row_key.strip_prefix(DUE_PREFIX)?.get(8..)?.split_first()?;
+    let (type_name, key) = rest.split_at_checked(usize::from(*length))?;
+    Some(EntityId {
+        type_name: str::from_utf8(type_name).ok()?.to_owned().into(),
+        key: str::from_utf8(key).ok()?.into(),
+    })
+}
+
+fn with_entity(prefix: &[u8], type_name: &str, key: &str) -> Bytes {
+    let mut bytes = Vec::with_capacity(prefix.len() + 1 + type_name.len() + key.len());
+    bytes.put_slice(prefix);
+    bytes.put_u8(type_name.len() as u8);
+    bytes.put_slice(type_name.as_bytes());
+    bytes.put_slice(key.as_bytes());
+    bytes.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::MessageId;
+
+    #[test]
+    fn rows_of_format_1_keep_their_bytes() {
+        let reminders = vec![Reminder { name: "r".to_owned(), due_ms: 9, period_ms: Some(100) }];
+        let mut record = Record { state: Some((2, Bytes::from_static(&[0xf5]))), reminders, ..Record::default() };
+        record.receipts.insert(MessageId { sender: 3, sequence: 4 }, 4, 5, Ok(Bytes::from_static(&[0xf6])));
+        let bytes = [1, 1, 2, 1, 0xf5, 1, 1, b'r', 9, 1, 100, 1, 3, 4, 5, 1, 4, 0, 1, 0xf6, 17];
+        assert_eq!(record.encode().unwrap(), bytes[..]);
+        assert_eq!(Record::decode(&bytes), Ok(record));
+        assert!((0..bytes.len()).all(|length| Record::decode(&bytes[..length]).is_err()));
+        assert_eq!(record_key("cart", "a"), b"e\x04carta"[..]);
+        assert_eq!(due_key(258, "cart", "a"), b"r\0\0\0\0\0\0\x01\x02\x04carta"[..]);
+        assert_eq!(parse_due_key(&due_key(258, "cart", "ä")).unwrap().to_string(), "cart \"ä\"");
+    }
+
+    #[test]
+    fn a_deleted_state_is_stored_until_its_receipts_expire() {
+        let mut record = Record::default();
+        record.receipts.insert(MessageId { sender: 3, sequence: 4 }, 4, 5, Ok(Bytes::new()));
+        assert!(record.encode().is_some());
+        record.receipts.expire(record.due_ms().unwrap());
+        assert_eq!((record.encode(), record.due_ms()), (None, None));
+    }
+}

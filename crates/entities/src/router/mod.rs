@@ -1,0 +1,367 @@
+//! A node's unanswered calls. Each stays in the queue of its key until it is answered or its deadline passes. Whenever a
+//! shard gets another epoch or another connection, all of its calls are resent in order.
+//!
+//! - `links`: the connections to hosts. `cycles`: finds handlers that wait for each other. `tells`: flushes.
+
+pub(crate) mod cycles;
+pub(crate) mod links;
+pub(crate) mod tells;
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use starling_core::ids::NodeId;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, oneshot};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::error::EntityError;
+use crate::host::{self, ReplyTo};
+use crate::ids::{Epoch, KEY_BYTES_MAX, MessageId, SHARDS, check_length, shard_of};
+use crate::node::EntityNode;
+use crate::outbox::Outbox;
+use crate::receipts::Outcome;
+use crate::wire::{Request, RequestId, ToHost};
+
+/// The interval at which deadlines and connections are checked.
+pub(crate) const TICK: Duration = Duration::from_millis(50);
+/// The largest number of unanswered calls to one entity. A call counts once more for each [`WINDOW_UNIT_BYTES`].
+const WINDOW: usize = 1024;
+const WINDOW_UNIT_BYTES: usize = 8 * 1024;
+/// The largest size of all unanswered calls.
+const PENDING_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// The memory that a queued call needs besides its payload.
+pub(crate) const CALL_OVERHEAD_BYTES: usize = 256;
+
+/// The calls of a node.
+pub(crate) struct Router {
+    sender: u64,
+    next_sequence: AtomicU64,
+    /// The shards of the first type, then those of the second, and so on.
+    shards: Vec<Mutex<RouterShard>>,
+    /// Has a permit for each free byte of [`PENDING_BYTES_MAX`].
+    capacity: Arc<Semaphore>,
+    unreported: tells::UnreportedFailures,
+    links: links::Links,
+    waits: cycles::Waits,
+}
+
+#[derive(Default)]
+struct RouterShard {
+    route: Option<(NodeId, Epoch)>,
+    /// The connection on which all calls were sent, if the owner is another node.
+    link: Option<Arc<Outbox>>,
+    queues: HashMap<Arc<str>, KeyQueue>,
+}
+
+struct KeyQueue {
+    /// By ascending sequence number.
+    calls: VecDeque<Call>,
+    window: Arc<Semaphore>,
+    /// The window of calls from handlers. In the other one, they could wait for calls that wait for them.
+    handler_window: Option<Arc<Semaphore>>,
+}
+
+/// A message that is ready to be queued.
+pub(crate) struct NewCall {
+    pub(crate) type_index: usize,
+    pub(crate) key: Arc<str>,
+    pub(crate) message: &'static str,
+    pub(crate) payload: Bytes,
+    pub(crate) timeout: Duration,
+}
+
+struct Call {
+    sequence: u64,
+    content: NewCall,
+    deadline: Instant,
+    /// The number of times that it was sent.
+    attempts: u32,
+    /// The epoch in which it was last sent.
+    epoch: Epoch,
+    completion: Completion,
+    _permits: [OwnedSemaphorePermit; 2],
+}
+
+/// The receiver of a call's outcome.
+pub(crate) enum Completion {
+    Reply(oneshot::Sender<Outcome>),
+    /// Dropping `flushes` wakes the flushes that wait for the call.
+    Tell {
+        failures: Arc<tells::TellFailures>,
+        flushes: Vec<oneshot::Sender<()>>,
+    },
+}
+
+impl Router {
+    pub(crate) fn new(types: usize) -> Router {
+        Router {
+            sender: rand::random(),
+            next_sequence: AtomicU64::new(1),
+            shards: (0..types * SHARDS).map(|_| Mutex::default()).collect(),
+            capacity: Arc::new(Semaphore::new(PENDING_BYTES_MAX)),
+            unreported: tells::UnreportedFailures::new(),
+            links: links::Links::default(),
+            waits: cycles::Waits::default(),
+        }
+    }
+
+    /// Returns whether all calls are finished.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.capacity.available_permits() == PENDING_BYTES_MAX
+    }
+
+    /// Returns whether nothing waits for a connection.
+    pub(crate) fn is_sent(&self) -> bool {
+        self.links.is_sent()
+    }
+
+    /// Fails all calls. The node must be closed already.
+    pub(crate) fn close(&self) {
+        self.capacity.close();
+        for shard in &self.shards {
+            let queues = std::mem::take(&mut *shard.lock()).queues;
+            queues.values().flat_map(KeyQueue::windows).for_each(|window| window.close());
+        }
+    }
+
+    fn shard(&self, type_index: usize, shard: u8) -> &Mutex<RouterShard> {
+        &self.shards[type_index * SHARDS + usize::from(shard)]
+    }
+}
+
+impl Call {
+    fn complete(self, outcome: Outcome) {
+        match (self.completion, outcome) {
+            // An error means that the caller has stopped waiting.
+            (Completion::Reply(reply), outcome) => drop(reply.send(outcome)),
+            (Completion::Tell { failures, .. }, Err(error)) => failures.record(self.content.message, &error),
+            (Completion::Tell { .. }, Ok(_)) => {}
+        }
+    }
+
+    fn reject(self, error: EntityError) {
+        // A cluster that refuses durable entities has never stored one.
+        let is_certain = self.attempts <= 1 || matches!(error, EntityError::Unsupported(_));
+        self.complete(Err(Box::new(if is_certain { error } else { EntityError::Uncertain(error.to_string()) })));
+    }
+}
+
+impl KeyQueue {
+    fn new() -> KeyQueue {
+        KeyQueue { calls: VecDeque::with_capacity(1), window: Arc::new(Semaphore::new(WINDOW)), handler_window: None }
+    }
+
+    /// The window of the current task.
+    fn window(&mut self) -> Arc<Semaphore> {
+        match cycles::CURRENT_ENTITY.try_with(|_| ()) {
+            Ok(()) => Arc::clone(self.handler_window.get_or_insert_with(|| Arc::new(Semaphore::new(WINDOW)))),
+            Err(_) => Arc::clone(&self.window),
+        }
+    }
+
+    fn windows(&self) -> impl Iterator<Item = &Arc<Semaphore>> {
+        std::iter::once(&self.window).chain(&self.handler_window)
+    }
+
+    /// Returns whether the queue has no call, and no caller waits for its window.
+    fn is_unused(&self) -> bool {
+        self.windows().all(|window| Arc::strong_count(window) == 1)
+    }
+}
+
+/// Queues a call and sends it. Waits for capacity until the call's deadline, and returns its sequence number.
+pub(crate) async fn submit(
+    node: &Arc<EntityNode>,
+    content: NewCall,
+    completion: Completion,
+) -> Result<u64, EntityError> {
+    let (router, now) = (&node.router, Instant::now());
+    check_length("the key", &content.key, KEY_BYTES_MAX)?;
+    if node.types[content.type_index].is_durable()
+        && let Some(reason) = node.session.disk_full()
+    {
+        return Err(EntityError::DiskFull(reason));
+    }
+    let (shard, deadline) = (router.shard(content.type_index, shard_of(&content.key)), now + content.timeout);
+    let window = shard.lock().queues.entry(Arc::clone(&content.key)).or_insert_with(KeyQueue::new).window();
+    let window_permit = acquire(window, 1 + content.payload.len() / WINDOW_UNIT_BYTES, deadline).await?;
+    let bytes = CALL_OVERHEAD_BYTES + content.key.len() + content.payload.len();
+    let permits = [window_permit, acquire(Arc::clone(&router.capacity), bytes, deadline).await?];
+
+    let mut shard = shard.lock();
+    if router.capacity.is_closed() {
+        return Err(EntityError::Closed);
+    }
+    renew_link(node, &mut shard);
+    let RouterShard { route, link, queues } = &mut *shard;
+    let calls = &mut queues.get_mut(&content.key).ok_or(EntityError::Closed)?.calls;
+    let sequence = router.next_sequence.fetch_add(1, Ordering::Relaxed);
+    let mut call =
+        Call { sequence, content, deadline, attempts: 0, epoch: Epoch::default(), completion, _permits: permits };
+    if let Some((_, epoch)) = *route {
+        let first_unanswered = calls.front().map_or(sequence, |first| first.sequence);
+        transmit(node, link.as_deref(), epoch, &mut call, first_unanswered, now)?;
+    }
+    calls.push_back(call);
+    Ok(sequence)
+}
+
+async fn acquire(
+    semaphore: Arc<Semaphore>,
+    permits: usize,
+    deadline: Instant,
+) -> Result<OwnedSemaphorePermit, EntityError> {
+    match Arc::clone(&semaphore).try_acquire_many_owned(permits as u32) {
+        Ok(permit) => Ok(permit),
+        Err(TryAcquireError::Closed) => Err(EntityError::Closed),
+        Err(TryAcquireError::NoPermits) => {
+            let acquired = Box::pin(timeout_at(deadline, semaphore.acquire_many_owned(permits as u32))).await;
+            acquired.map_err(|_| EntityError::Full)?.map_err(|_| EntityError::Closed)
+        }
+    }
+}
+
+/// Sends a call on a link, or without one to this node's host, which may reject it at once.
+fn transmit(
+    node: &Arc<EntityNode>,
+    link: Option<&Outbox>,
+    epoch: Epoch,
+    call: &mut Call,
+    first_unanswered: u64,
+    now: Instant,
+) -> Result<(), EntityError> {
+    let is_resent = call.attempts > 0 && call.epoch == epoch;
+    (call.attempts, call.epoch) = (call.attempts + 1, epoch);
+    let NewCall { type_index, key, message, payload, .. } = &call.content;
+    let request = Request {
+        type_name: node.types[*type_index].name,
+        key,
+        epoch,
+        id: MessageId { sender: node.router.sender, sequence: call.sequence },
+        first_unanswered,
+        timeout_ms: call.deadline.saturating_duration_since(now).as_millis() as u32 + 1,
+        is_resent,
+        message,
+        payload: payload.clone(),
+    };
+    match link {
+        Some(link) => link.push(&ToHost::Request(request)),
+        None => host::deliver(node, *type_index, request, ReplyTo::Local, now)?,
+    }
+    Ok(())
+}
+
+/// Resends the shard's calls on a new connection, if its owner is another node and it has no open one.
+fn renew_link(node: &Arc<EntityNode>, shard: &mut RouterShard) {
+    if let Some((owner, _)) = shard.route
+        && shard.link.as_ref().map_or_else(|| owner != node.environment.node(), |link| link.is_closed())
+    {
+        shard.link = Some(links::link_to(node, owner));
+        resend(node, shard);
+    }
+}
+
+fn resend(node: &Arc<EntityNode>, shard: &mut RouterShard) {
+    let Some((_, epoch)) = shard.route else { return };
+    let now = Instant::now();
+    for queue in shard.queues.values_mut() {
+        let first_unanswered = queue.calls.front().map_or(0, |first| first.sequence);
+        for mut call in std::mem::take(&mut queue.calls) {
+            match transmit(node, shard.link.as_deref(), epoch, &mut call, first_unanswered, now) {
+                Ok(()) => queue.calls.push_back(call),
+                Err(error) => call.reject(error),
+            }
+        }
+    }
+}
+
+/// Sets the owner of a shard. Without one, its calls wait.
+pub(crate) fn set_route(node: &Arc<EntityNode>, type_index: usize, shard: u8, route: Option<(NodeId, Epoch)>) {
+    let mut shard = node.router.shard(type_index, shard).lock();
+    if shard.route == route {
+        return;
+    }
+    (shard.route, shard.link) = (route, None);
+    if route.is_some_and(|(owner, _)| owner == node.environment.node()) {
+        resend(node, &mut shard);
+    } else if !shard.queues.is_empty() {
+        renew_link(node, &mut shard);
+    }
+}
+
+/// Completes a call with its outcome, unless it is finished already.
+pub(crate) fn answer(node: &EntityNode, request: RequestId<'_>, outcome: Outcome) {
+    finish(node, request, |call| call.complete(outcome));
+}
+
+/// Fails a call that a host has not handled.
+pub(crate) fn reject(node: &EntityNode, request: RequestId<'_>, error: EntityError) {
+    finish(node, request, |call| call.reject(error));
+}
+
+/// Completes a call under the lock of its shard, so that a flush sees either the call or its failure.
+fn finish(node: &EntityNode, request: RequestId<'_>, complete: impl FnOnce(Call)) -> Option<()> {
+    let mut shard = node.router.shard(node.find_type(request.type_name)?, shard_of(request.key)).lock();
+    let queue = shard.queues.get_mut(request.key)?;
+    let index = queue.calls.binary_search_by_key(&request.sequence, |call| call.sequence).ok();
+    complete(queue.calls.remove(index.filter(|index| queue.calls[*index].epoch == request.epoch)?)?);
+    if queue.is_unused() {
+        shard.queues.remove(request.key);
+    }
+    Some(())
+}
+
+/// Enforces deadlines, reopens connections and looks for cycles.
+pub(crate) async fn run_timer(node: Arc<EntityNode>) {
+    loop {
+        sleep(TICK).await;
+        if node.router.is_idle() {
+            continue;
+        }
+        let (now, refusal) = (Instant::now(), node.session.refusal());
+        for shard in &node.router.shards {
+            let mut shard = shard.lock();
+            if !shard.queues.is_empty() {
+                expire_calls(&node, &mut shard, now, refusal.as_deref());
+            }
+            if !shard.queues.is_empty() {
+                renew_link(&node, &mut shard);
+            }
+        }
+        cycles::probe_waits(&node, now);
+    }
+}
+
+/// Fails the calls whose deadline has passed, and all unsent ones if the leader refuses this node.
+fn expire_calls(node: &EntityNode, shard: &mut RouterShard, now: Instant, refusal: Option<&str>) {
+    let is_over = |call: &Call| call.deadline <= now || (call.attempts == 0 && refusal.is_some());
+    let owner = shard.route.map(|(owner, _)| owner);
+    shard.queues.retain(|_, queue| {
+        if queue.calls.iter().any(is_over) {
+            let (expired, pending) = std::mem::take(&mut queue.calls).into_iter().partition(is_over);
+            queue.calls = pending;
+            for call in expired {
+                let error = expiry_error(node, &call, owner, refusal);
+                call.complete(Err(Box::new(error)));
+            }
+        }
+        !queue.is_unused()
+    });
+}
+
+fn expiry_error(node: &EntityNode, call: &Call, owner: Option<NodeId>, refusal: Option<&str>) -> EntityError {
+    let entity = node.entity_id(call.content.type_index, Arc::clone(&call.content.key));
+    let cause = node.session.problem().unwrap_or_else(|| match owner {
+        Some(owner) => format!("{entity} is on node {owner}, and is busy or cannot be reached"),
+        None => format!("no node hosts {entity}: start this program in a role other than `scheduler`"),
+    });
+    match refusal {
+        _ if call.attempts > 0 => EntityError::Deadline { timeout: call.content.timeout, cause },
+        Some(reason) => EntityError::Unsupported(reason.to_owned()),
+        None => EntityError::Unavailable(cause),
+    }
+}

@@ -1,0 +1,223 @@
+//! A node's session with the coordinator. It brings the routes and the lease, and carries the node's commits.
+//!
+//! When a session ends, the outcome of its last commit is unknown. So the node drops all durable entities, and the
+//! coordinator gives their shards new epochs.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::environment::{ConnectError, Connection};
+use crate::ids::SHARDS;
+use crate::node::EntityNode;
+use crate::outbox::Outbox;
+use crate::wire::{self, BatchDone, FromCoordinator, Join, ToCoordinator, TypeRoutes};
+use crate::{host, router};
+
+/// The time from a ping for which the node may answer for volatile entities and publish.
+pub(crate) const LEASE: Duration = Duration::from_millis(800);
+/// The silence after which either side gives a session up.
+pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_millis(2_500);
+const PING_INTERVAL: Duration = Duration::from_millis(200);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
+/// The time until a leader that has refused the node is asked again.
+const REFUSED_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The state of a node's sessions.
+pub(crate) struct Session {
+    /// The end of the lease.
+    lease: watch::Sender<Instant>,
+    /// The outbox of the current session.
+    outbox: Mutex<Option<Arc<Outbox>>>,
+    /// The reason why the last attempt to connect has failed.
+    problem: Mutex<Option<ConnectError>>,
+    /// The error of the leader's disk, while it is full.
+    disk_full: Mutex<Option<String>>,
+    is_leaving: AtomicBool,
+}
+
+impl Session {
+    pub(crate) fn new() -> Session {
+        Session {
+            lease: watch::Sender::new(Instant::now()),
+            outbox: Mutex::default(),
+            problem: Mutex::default(),
+            disk_full: Mutex::default(),
+            is_leaving: AtomicBool::new(false),
+        }
+    }
+
+    pub(crate) fn is_connected(&self) -> bool {
+        self.outbox.lock().is_some()
+    }
+
+    pub(crate) fn has_lease(&self) -> bool {
+        *self.lease.borrow() > Instant::now()
+    }
+
+    pub(crate) async fn wait_for_lease(&self) {
+        if !self.has_lease() {
+            // The sender lives as long as `self`.
+            let _ = self.lease.subscribe().wait_for(|end| *end > Instant::now()).await;
+        }
+    }
+
+    /// Sends an item if there is a session.
+    pub(crate) fn send(&self, item: &ToCoordinator) {
+        if let Some(outbox) = &*self.outbox.lock() {
+            outbox.push(item);
+        }
+    }
+
+    pub(crate) fn leave(&self) {
+        self.is_leaving.store(true, Ordering::SeqCst);
+        self.send(&ToCoordinator::Leave);
+    }
+
+    pub(crate) fn disk_full(&self) -> Option<String> {
+        self.disk_full.lock().clone()
+    }
+
+    /// The reason why the leader refuses this node, if it does.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        match &*self.problem.lock() {
+            Some(ConnectError::Unsupported(reason)) => Some(reason.clone()),
+            _ => None,
+        }
+    }
+
+    /// The reason why calls make no progress, if it concerns the whole node.
+    pub(crate) fn problem(&self) -> Option<String> {
+        match &*self.problem.lock() {
+            Some(ConnectError::Unsupported(reason) | ConnectError::Unavailable(reason)) => Some(reason.clone()),
+            None if !self.has_lease() => Some("no leader answers this node".to_owned()),
+            None => self.disk_full().map(|reason| format!("the leader's disk is full: {reason}")),
+        }
+    }
+}
+
+/// Keeps a session with each leader.
+pub(crate) async fn run(node: Arc<EntityNode>) {
+    loop {
+        let connected = node.environment.connect_to_leader().await;
+        *node.session.problem.lock() = connected.as_ref().err().cloned();
+        match connected {
+            Ok(connection) => serve(&node, connection).await,
+            Err(ConnectError::Unsupported(_)) => sleep(REFUSED_INTERVAL).await,
+            Err(ConnectError::Unavailable(_)) => {}
+        }
+        sleep(RECONNECT_INTERVAL).await;
+    }
+}
+
+async fn serve(node: &Arc<EntityNode>, connection: Connection) {
+    let (session, outbox) = (&node.session, Arc::new(Outbox::default()));
+    let hosted_types = node.types.iter().filter(|_| node.is_host);
+    let types = hosted_types.map(|definition| (definition.name.to_owned(), definition.version())).collect();
+    outbox.push(&ToCoordinator::Join(Join { types, claims: node.host.claims() }));
+    *session.outbox.lock() = Some(Arc::clone(&outbox));
+    if session.is_leaving.load(Ordering::SeqCst) {
+        outbox.push(&ToCoordinator::Leave);
+    }
+    let (batches_done, done) = mpsc::channel(1);
+    let receiver = Receiver { node, outbox: &outbox, started: Instant::now(), batches_done, subscribed: Notify::new() };
+    let exchange = async {
+        tokio::select! {
+            biased;
+            _ = receiver.run(connection.stream) => {}
+            () = ping(&outbox, receiver.started) => {}
+            _ = node.host.committer.run(node, &outbox, done) => {}
+            () = node.topics.announce(&outbox, &receiver.subscribed) => {}
+        }
+        None
+    };
+    outbox.serve(connection.sink, exchange).await;
+    tracing::debug!("the session with the coordinator of entities has ended");
+    *session.outbox.lock() = None;
+    *session.disk_full.lock() = None;
+    host::release_all(node, |definition| definition.is_durable());
+    node.host.committer.clear();
+}
+
+async fn ping(outbox: &Outbox, started: Instant) {
+    loop {
+        outbox.push(&ToCoordinator::Ping { sent_us: started.elapsed().as_micros() as u64 });
+        sleep(PING_INTERVAL).await;
+    }
+}
+
+/// Handles the coordinator's items of one session.
+struct Receiver<'a> {
+    node: &'a Arc<EntityNode>,
+    outbox: &'a Outbox,
+    /// The origin of the times in pings.
+    started: Instant,
+    batches_done: mpsc::Sender<BatchDone>,
+    subscribed: Notify,
+}
+
+impl Receiver<'_> {
+    /// Returns when the session is closed, silent or malformed.
+    async fn run(&self, mut stream: BoxStream<'static, Bytes>) -> Option<()> {
+        let node = self.node;
+        let (mut has_routes, mut has_filters) = (false, false);
+        loop {
+            let frame = timeout(SILENCE_TIMEOUT, stream.next()).await.ok()??;
+            let mut rest = &frame[..];
+            while !rest.is_empty() {
+                match wire::take_item(&mut rest)? {
+                    FromCoordinator::Routes { version, types } => {
+                        self.apply_routes(&types, !std::mem::replace(&mut has_routes, true))?;
+                        node.host.routes_version.send_replace(version);
+                    }
+                    FromCoordinator::Filters { version, filters } => {
+                        node.topics.set_filters(filters, !std::mem::replace(&mut has_filters, true));
+                        self.outbox.push(&ToCoordinator::FiltersSeen(version));
+                    }
+                    FromCoordinator::Pong { sent_us, disk_full } => {
+                        *node.session.disk_full.lock() = disk_full;
+                        node.session
+                            .lease
+                            .send_replace(self.started.checked_add(Duration::from_micros(sent_us) + LEASE)?);
+                    }
+                    FromCoordinator::BatchDone(done) => self.batches_done.try_send(done).ok()?,
+                    FromCoordinator::Subscribed => self.subscribed.notify_one(),
+                    FromCoordinator::Wake { entity, now_ms } => host::wake(node, &entity, now_ms),
+                }
+            }
+        }
+    }
+
+    /// If the update is complete, types that it lacks have no owners.
+    fn apply_routes(&self, types: &[TypeRoutes], is_complete: bool) -> Option<()> {
+        let node = self.node;
+        for (type_index, definition) in node.types.iter().enumerate() {
+            let routes = types.iter().find(|routes| routes.name == definition.name);
+            if routes.is_none() && !is_complete {
+                continue;
+            }
+            for shard in 0..SHARDS {
+                let route = match routes {
+                    Some(routes) => match routes.shards.get(shard)? {
+                        Some(route) => Some((*routes.nodes.get(route.node as usize)?, *route)),
+                        None => None,
+                    },
+                    None => None,
+                };
+                // The host comes first, since the router delivers to it directly.
+                let local_route = route.filter(|(owner, _)| *owner == node.environment.node());
+                host::assign(node, type_index, shard as u8, local_route.map(|(_, route)| route));
+                let target = route.filter(|(_, route)| !route.is_draining).map(|(owner, route)| (owner, route.epoch));
+                router::set_route(node, type_index, shard as u8, target);
+            }
+        }
+        Some(())
+    }
+}

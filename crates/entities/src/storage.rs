@@ -1,0 +1,234 @@
+//! The quorum's table in a `redb` file.
+
+use std::io;
+use std::ops::Bound;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableError, WriteTransaction};
+use starling_quorum::{Row, TableStorage, TableWrite};
+
+const ROWS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
+const STAGED_ROWS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("staged-rows");
+const LOG_INDEX: TableDefinition<'_, (), u64> = TableDefinition::new("log-index");
+
+/// The size of redb's page cache.
+const CACHE_BYTES: usize = 128 * 1024 * 1024;
+
+/// A table in one file, which the first write creates.
+#[derive(Debug)]
+pub struct RedbStorage {
+    path: PathBuf,
+    state: Mutex<FileState>,
+}
+
+#[derive(Debug)]
+enum FileState {
+    /// The file was not opened yet, or there is none.
+    Unopened,
+    Open(Arc<Database>),
+    /// An operation has failed, after which redb must be reopened.
+    Failed,
+    Closed,
+}
+
+impl RedbStorage {
+    /// Uses the file at this path. Nothing is read yet.
+    pub fn new(path: PathBuf) -> RedbStorage {
+        RedbStorage { path, state: Mutex::new(FileState::Unopened) }
+    }
+
+    /// The open database. `None` if there is no file, and none may be created.
+    fn database(&self, may_create: bool) -> Result<Option<Arc<Database>>, redb::Error> {
+        let mut state = self.state.lock();
+        match &*state {
+            FileState::Open(database) => return Ok(Some(Arc::clone(database))),
+            FileState::Closed => return Err(redb::Error::DatabaseClosed),
+            FileState::Unopened if !self.path.try_exists()? => match may_create {
+                true => self.create_file()?,
+                false => return Ok(None),
+            },
+            FileState::Unopened | FileState::Failed => {}
+        }
+        let is_first = matches!(*state, FileState::Unopened);
+        let mut builder = Database::builder();
+        let database =
+            Arc::new(builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(is_first).open(&self.path)?);
+        *state = FileState::Open(Arc::clone(&database));
+        Ok(Some(database))
+    }
+
+    /// Creates an empty database atomically, since a partial one would be taken for a damaged one.
+    fn create_file(&self) -> Result<(), redb::Error> {
+        let partial = self.path.with_extension("new");
+        std::fs::File::create(&partial)?;
+        Database::create(&partial)?.close()?;
+        std::fs::rename(&partial, &self.path)?;
+        Ok(self.path.parent().map_or(Ok(()), |directory| std::fs::File::open(directory)?.sync_all())?)
+    }
+
+    /// Runs an operation. The result is the default if there is nothing to read yet.
+    fn run<T: Default>(
+        &self,
+        may_create: bool,
+        operation: impl FnOnce(&Database) -> Result<T, redb::Error>,
+    ) -> io::Result<T> {
+        let Some(database) = self.database(may_create).map_err(into_io_error)? else { return Ok(T::default()) };
+        operation(&database).map_err(|error| {
+            let mut state = self.state.lock();
+            if matches!(&*state, FileState::Open(open) if Arc::ptr_eq(open, &database)) {
+                *state = FileState::Failed;
+            }
+            into_io_error(error)
+        })
+    }
+
+    fn read<K: redb::Key, V: redb::Value, T: Default>(
+        &self,
+        table: TableDefinition<'_, K, V>,
+        read: impl FnOnce(&redb::ReadOnlyTable<K, V>) -> Result<T, redb::Error>,
+    ) -> io::Result<T> {
+        self.run(false, |database| match database.begin_read()?.open_table(table) {
+            Err(TableError::TableDoesNotExist(_)) => Ok(T::default()),
+            table => read(&table?),
+        })
+    }
+
+    fn commit(&self, change: impl FnOnce(&WriteTransaction) -> Result<(), redb::Error>) -> io::Result<()> {
+        self.run(true, |database| {
+            let transaction = database.begin_write()?;
+            change(&transaction)?;
+            Ok(transaction.commit()?)
+        })
+    }
+}
+
+impl TableStorage for RedbStorage {
+    fn index(&self) -> io::Result<Option<u64>> {
+        self.read(LOG_INDEX, |table| Ok(table.get(())?.map(|index| index.value())))
+    }
+
+    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        self.read(ROWS, |table| Ok(table.get(key)?.map(|value| Bytes::copy_from_slice(value.value()))))
+    }
+
+    fn scan(&self, after: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {
+        self.read(ROWS, |table| {
+            for row in table.range((Bound::Excluded(after), Bound::Unbounded))? {
+                let (key, value) = row?;
+                if !visit(key.value(), value.value()) {
+                    break;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn write(&self, index: u64, writes: &[TableWrite]) -> io::Result<()> {
+        self.commit(|transaction| {
+            let mut table = transaction.open_table(ROWS)?;
+            for (key, value) in writes {
+                match value {
+                    Some(value) => table.insert(&key[..], &value[..])?,
+                    None => table.remove(&key[..])?,
+                };
+            }
+            set_index(transaction, index)
+        })
+    }
+
+    fn stage(&self, is_first: bool, rows: &[Row]) -> io::Result<()> {
+        self.commit(|transaction| {
+            if is_first {
+                transaction.delete_table(STAGED_ROWS)?;
+            }
+            let mut table = transaction.open_table(STAGED_ROWS)?;
+            rows.iter().try_for_each(|(key, value)| Ok(table.insert(&key[..], &value[..]).map(drop)?))
+        })
+    }
+
+    fn promote(&self, index: u64) -> io::Result<()> {
+        self.commit(|transaction| {
+            transaction.delete_table(ROWS)?;
+            transaction.rename_table(STAGED_ROWS, ROWS)?;
+            set_index(transaction, index)
+        })
+    }
+
+    fn close(&self) {
+        *self.state.lock() = FileState::Closed;
+    }
+
+    fn display_path(&self) -> String {
+        self.path.display().to_string()
+    }
+}
+
+fn set_index(transaction: &WriteTransaction, index: u64) -> Result<(), redb::Error> {
+    transaction.open_table(LOG_INDEX)?.insert((), index)?;
+    Ok(())
+}
+
+fn into_io_error(error: redb::Error) -> io::Error {
+    match error {
+        redb::Error::Io(error) => error,
+        redb::Error::Corrupted(_) => io::Error::new(io::ErrorKind::InvalidData, error.to_string()),
+        // Another operation has failed and still holds the file. The quorum retries this kind.
+        redb::Error::PreviousIo | redb::Error::DatabaseAlreadyOpen => {
+            io::Error::new(io::ErrorKind::ResourceBusy, error.to_string())
+        }
+        error => io::Error::other(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rows(storage: &RedbStorage, after: &str) -> Vec<String> {
+        let mut rows = Vec::new();
+        let mut visit = |key: &[u8], value: &[u8]| {
+            rows.push(format!("{}={}", key.escape_ascii(), value.escape_ascii()));
+            true
+        };
+        storage.scan(after.as_bytes(), &mut visit).unwrap();
+        rows
+    }
+
+    #[test]
+    fn writes_and_promoted_rows_survive_reopening() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("table");
+        let storage = RedbStorage::new(path.clone());
+        assert_eq!((storage.index().unwrap(), storage.get(b"a").unwrap(), path.exists()), (None, None, false));
+        storage.write(3, &["a", "b", "c"].map(|key| (key.into(), Some("1".into())))).unwrap();
+        storage.write(4, &[("b".into(), None)]).unwrap();
+        storage.stage(true, &[("abandoned".into(), "2".into())]).unwrap();
+        storage.close();
+
+        let storage = RedbStorage::new(path);
+        assert_eq!((storage.index().unwrap(), rows(&storage, "a")), (Some(4), vec!["c=1".to_owned()]));
+        storage.stage(true, &[("x".into(), "3".into())]).unwrap();
+        storage.stage(false, &[("y".into(), "4".into())]).unwrap();
+        assert_eq!(rows(&storage, ""), ["a=1", "c=1"]);
+        storage.promote(9).unwrap();
+        assert_eq!(rows(&storage, ""), ["x=3", "y=4"]);
+        assert_eq!(storage.index().unwrap(), Some(9));
+    }
+
+    #[test]
+    fn a_damaged_value_is_never_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("table");
+        let storage = RedbStorage::new(path.clone());
+        storage.write(3, &[("key".into(), Some("a balance of 70".into()))]).unwrap();
+        storage.close();
+        let mut file = std::fs::read(&path).unwrap();
+        let position = file.windows(10).position(|bytes| bytes == b"balance of").unwrap();
+        file[position] ^= 1;
+        std::fs::write(&path, file).unwrap();
+        assert_eq!(RedbStorage::new(path).index().unwrap_err().kind(), io::ErrorKind::InvalidData);
+    }
+}

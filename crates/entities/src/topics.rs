@@ -1,0 +1,311 @@
+//! Publish and subscribe. Each node announces a bit filter of its topics, which the coordinator gives to all nodes. A
+//! publisher sends once to each node whose filter matches, and that node copies the message to its subscribers.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use starling_core::ids::NodeId;
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+use crate::codec;
+use crate::entity_ref::DEADLINE_DEFAULT;
+use crate::error::EntityError;
+use crate::ids::{KEY_BYTES_MAX, check_length, hash};
+use crate::node::EntityNode;
+use crate::outbox::Outbox;
+use crate::router;
+use crate::wire::{ToCoordinator, ToHost};
+
+/// The size of a filter.
+pub(crate) const FILTER_BYTES: usize = 1024;
+/// The bounds of a subscriber's queue, beyond which its oldest messages are dropped.
+const QUEUE_MESSAGES_MAX: usize = 16_384;
+const QUEUE_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The backlog of a link at which a publisher waits, and how long it waits before it drops the message for that node.
+const BACKLOG_BYTES_MAX: usize = 16 * 1024 * 1024;
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(1);
+const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// A topic with messages of type `M`. Subscribers get each message at most once, in the order of its publisher's node.
+/// Messages are not stored.
+pub struct Topic<M> {
+    node: Arc<EntityNode>,
+    name: Arc<str>,
+    message: PhantomData<fn(M) -> M>,
+}
+
+impl<M: Serialize + DeserializeOwned> Topic<M> {
+    pub(crate) fn new(node: Arc<EntityNode>, name: Arc<str>) -> Topic<M> {
+        Topic { node, name, message: PhantomData }
+    }
+
+    /// Sends a message to all current subscribers, on all nodes. It does not wait for them.
+    ///
+    /// # Errors
+    /// If the message is too large, or the node has had no leader for 30 seconds.
+    pub fn publish(&self, message: &M) -> impl Future<Output = Result<(), EntityError>> + Send + use<M> {
+        let (node, name, payload) = (Arc::clone(&self.node), Arc::clone(&self.name), codec::encode_message(message));
+        async move { publish(&node, &name, payload.map_err(EntityError::Message)?).await }
+    }
+
+    /// Subscribes. The subscription gets the messages that any node publishes after this returns.
+    ///
+    /// # Errors
+    /// If the node has had no leader for 30 seconds.
+    pub async fn subscribe(&self) -> Result<Subscription<M>, EntityError> {
+        check_length("the name of the topic", &self.name, KEY_BYTES_MAX)?;
+        let (queue, serial) = self.node.topics.add(&self.name);
+        let subscription = Subscription { topic: self.clone(), queue };
+        let mut confirmed = self.node.topics.confirmed.subscribe();
+        with_leader(&self.node, async { drop(confirmed.wait_for(|confirmed| *confirmed >= serial).await) }).await?;
+        Ok(subscription)
+    }
+}
+
+impl<M> Clone for Topic<M> {
+    fn clone(&self) -> Topic<M> {
+        Topic { node: Arc::clone(&self.node), name: Arc::clone(&self.name), message: PhantomData }
+    }
+}
+
+impl<M> fmt::Debug for Topic<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Topic").field(&self.name).finish()
+    }
+}
+
+/// Receives the messages of a [`Topic`] until it is dropped.
+pub struct Subscription<M> {
+    topic: Topic<M>,
+    queue: Arc<SubscriberQueue>,
+}
+
+impl<M: DeserializeOwned> Subscription<M> {
+    /// The next message. Cancel safe.
+    ///
+    /// # Errors
+    /// [`EntityError::Lagged`] if messages were dropped because this subscriber was too slow, and
+    /// [`EntityError::Message`] for one of another type. Later messages can still be received.
+    /// [`EntityError::Closed`] once the node has stopped.
+    pub async fn recv(&mut self) -> Result<M, EntityError> {
+        loop {
+            if let Some(payload) = self.queue.pop()? {
+                return codec::decode(&payload).map_err(EntityError::Message);
+            }
+            self.topic.node.closed.run_until_cancelled(self.queue.wake.notified()).await.ok_or(EntityError::Closed)?;
+        }
+    }
+}
+
+impl<M> Drop for Subscription<M> {
+    fn drop(&mut self) {
+        self.topic.node.topics.remove(&self.topic.name, &self.queue);
+    }
+}
+
+impl<M> fmt::Debug for Subscription<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Subscription").field(&self.topic.name).finish()
+    }
+}
+
+#[derive(Default)]
+struct SubscriberQueue {
+    state: Mutex<QueueState>,
+    wake: Notify,
+}
+
+#[derive(Default)]
+struct QueueState {
+    messages: VecDeque<Bytes>,
+    bytes: usize,
+    /// The number of dropped messages that the subscriber has not been told of.
+    dropped: u64,
+}
+
+impl SubscriberQueue {
+    fn push(&self, payload: Bytes) {
+        let mut state = self.state.lock();
+        state.bytes += payload.len();
+        state.messages.push_back(payload);
+        while state.messages.len() > QUEUE_MESSAGES_MAX || state.bytes > QUEUE_BYTES_MAX {
+            state.bytes -= state.messages.pop_front().map_or(0, |oldest| oldest.len());
+            state.dropped += 1;
+        }
+        self.wake.notify_one();
+    }
+
+    fn pop(&self) -> Result<Option<Bytes>, EntityError> {
+        let mut state = self.state.lock();
+        if state.dropped > 0 {
+            return Err(EntityError::Lagged(std::mem::take(&mut state.dropped)));
+        }
+        Ok(state.messages.pop_front().inspect(|payload| state.bytes -= payload.len()))
+    }
+}
+
+/// The subscribers of a node, and the filters of all nodes.
+#[derive(Default)]
+pub(crate) struct Topics {
+    local: Mutex<LocalSubscribers>,
+    /// Counts the changes of this node's filter.
+    serial: watch::Sender<u64>,
+    /// The last such change that all nodes have.
+    confirmed: watch::Sender<u64>,
+    filters: Mutex<BTreeMap<NodeId, NodeFilter>>,
+}
+
+#[derive(Default)]
+struct LocalSubscribers {
+    queues: HashMap<Arc<str>, Vec<Arc<SubscriberQueue>>>,
+    /// For each set bit of the filter, its number of subscribers and the change that has set it.
+    bits: HashMap<usize, (usize, u64)>,
+}
+
+struct NodeFilter {
+    bits: Bytes,
+    /// True if a publisher has waited in vain for the link to this node. Others then do not wait.
+    is_stalled: bool,
+}
+
+impl Topics {
+    /// Adds a subscriber, and returns its queue and the change of the filter that it needs.
+    fn add(&self, name: &Arc<str>) -> (Arc<SubscriberQueue>, u64) {
+        let (mut local, queue) = (self.local.lock(), Arc::default());
+        local.queues.entry(Arc::clone(name)).or_default().push(Arc::clone(&queue));
+        let (count, serial) = local.bits.entry(bit_of(name)).or_insert_with(|| (0, self.next_serial()));
+        *count += 1;
+        (queue, *serial)
+    }
+
+    fn remove(&self, name: &str, queue: &Arc<SubscriberQueue>) {
+        let mut local = self.local.lock();
+        if let Some(queues) = local.queues.get_mut(name) {
+            queues.retain(|other| !Arc::ptr_eq(other, queue));
+            if queues.is_empty() {
+                local.queues.remove(name);
+            }
+        }
+        let bit = bit_of(name);
+        match local.bits.get_mut(&bit) {
+            Some((count, _)) if *count > 1 => *count -= 1,
+            _ => {
+                local.bits.remove(&bit);
+                self.next_serial();
+            }
+        }
+    }
+
+    fn next_serial(&self) -> u64 {
+        self.serial.send_modify(|serial| *serial += 1);
+        *self.serial.borrow()
+    }
+
+    /// Gives a message to this node's subscribers.
+    pub(crate) fn deliver(&self, name: &str, payload: &Bytes) {
+        self.local.lock().queues.get(name).into_iter().flatten().for_each(|queue| queue.push(payload.clone()));
+    }
+
+    /// Sends this node's filter to the coordinator whenever it changes. Never returns.
+    pub(crate) async fn announce(&self, outbox: &Outbox, subscribed: &Notify) {
+        let (mut changes, mut announced) = (self.serial.subscribe(), 0);
+        while changes.wait_for(|serial| *serial > announced).await.is_ok() {
+            let mut filter = vec![0; FILTER_BYTES];
+            {
+                let local = self.local.lock();
+                local.bits.keys().for_each(|bit| filter[bit / 8] |= 1 << (bit % 8));
+                announced = *self.serial.borrow();
+            }
+            outbox.push(&ToCoordinator::Subscribe(filter.into()));
+            subscribed.notified().await;
+            self.confirmed.send_replace(announced);
+        }
+    }
+
+    /// If the update is complete, nodes that it lacks have no subscribers.
+    pub(crate) fn set_filters(&self, update: Vec<(NodeId, Bytes)>, is_complete: bool) {
+        let mut filters = self.filters.lock();
+        if is_complete {
+            filters.clear();
+        }
+        filters.extend(update.into_iter().map(|(node, bits)| (node, NodeFilter { bits, is_stalled: false })));
+        filters.retain(|_, filter| !filter.bits.is_empty());
+    }
+
+    /// The nodes that may have subscribers of a topic, and whether each is stalled.
+    fn targets(&self, name: &str) -> Vec<(NodeId, bool)> {
+        let (bit, filters) = (bit_of(name), self.filters.lock());
+        let matches = |filter: &NodeFilter| filter.bits.get(bit / 8).is_some_and(|byte| byte >> (bit % 8) & 1 == 1);
+        filters.iter().filter(|(_, filter)| matches(filter)).map(|(node, filter)| (*node, filter.is_stalled)).collect()
+    }
+
+    fn set_stalled(&self, node: NodeId, is_stalled: bool) {
+        if let Some(filter) = self.filters.lock().get_mut(&node) {
+            filter.is_stalled = is_stalled;
+        }
+    }
+}
+
+fn bit_of(name: &str) -> usize {
+    (hash(name) >> 16) as usize % (FILTER_BYTES * 8)
+}
+
+async fn publish(node: &Arc<EntityNode>, topic: &str, payload: Bytes) -> Result<(), EntityError> {
+    check_length("the name of the topic", topic, KEY_BYTES_MAX)?;
+    // Without a lease, the filters may lack a subscriber.
+    if !node.session.has_lease() || node.closed.is_cancelled() {
+        with_leader(node, node.session.wait_for_lease()).await?;
+    }
+    node.topics.deliver(topic, &payload);
+    for (target, was_stalled) in node.topics.targets(topic) {
+        if target == node.environment.node() {
+            continue;
+        }
+        let link = router::links::link_to(node, target);
+        let has_capacity = || link.backlog() < BACKLOG_BYTES_MAX;
+        let drained = async {
+            while !has_capacity() {
+                sleep(BACKLOG_POLL_INTERVAL).await;
+            }
+        };
+        let is_stalled = !has_capacity() && (was_stalled || timeout(BACKLOG_TIMEOUT, drained).await.is_err());
+        if is_stalled != was_stalled {
+            tracing::warn!(node = %target, is_stalled, "a stalled node misses the messages of topics");
+            node.topics.set_stalled(target, is_stalled);
+        }
+        if !is_stalled {
+            link.push(&ToHost::Publish { topic, payload: payload.clone() });
+        }
+    }
+    tokio::task::coop::consume_budget().await;
+    Ok(())
+}
+
+/// Waits for a step that needs the coordinator.
+async fn with_leader(node: &EntityNode, step: impl Future<Output = ()>) -> Result<(), EntityError> {
+    let refused = async {
+        loop {
+            if let Some(reason) = node.session.refusal() {
+                return reason;
+            }
+            sleep(router::TICK).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = node.closed.cancelled() => Err(EntityError::Closed),
+        () = step => Ok(()),
+        reason = refused => Err(EntityError::Unsupported(reason)),
+        () = sleep(DEADLINE_DEFAULT) => {
+            Err(EntityError::Unavailable(node.session.problem().unwrap_or_else(|| "the leader does not answer".to_owned())))
+        }
+    }
+}

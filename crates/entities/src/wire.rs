@@ -1,0 +1,201 @@
+//! The messages between nodes. A frame is a sequence of items in postcard's encoding. New variants go at the end.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use starling_core::ids::NodeId;
+
+use crate::error::EntityError;
+use crate::ids::{EntityId, Epoch, MessageId};
+use crate::receipts::Outcome;
+
+/// Decodes the next item of a frame. `None` if the frame is malformed.
+pub(crate) fn take_item<'a, T: Deserialize<'a>>(frame: &mut &'a [u8]) -> Option<T> {
+    let (item, rest) = postcard::take_from_bytes(frame).ok()?;
+    *frame = rest;
+    Some(item)
+}
+
+/// An item from a router to a host.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum ToHost<'a> {
+    #[serde(borrow)]
+    Request(Request<'a>),
+    Probe(Probe),
+    /// Withdraws the call from the first entity of the cycle to the second, if it is still in the mailbox.
+    BreakCycle {
+        call: MessageId,
+        cycle: Vec<EntityId>,
+    },
+    Publish {
+        topic: &'a str,
+        payload: Bytes,
+    },
+}
+
+/// A message to an entity.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Request<'a> {
+    pub(crate) type_name: &'a str,
+    pub(crate) key: &'a str,
+    /// A host ignores requests of another epoch. The router resends them when it learns the next one.
+    pub(crate) epoch: Epoch,
+    pub(crate) id: MessageId,
+    /// The sender's lowest sequence number for this entity that still needs an answer.
+    pub(crate) first_unanswered: u64,
+    pub(crate) timeout_ms: u32,
+    /// True if another copy may still arrive. The receipt is then stored even if the state does not change.
+    pub(crate) is_resent: bool,
+    pub(crate) message: &'a str,
+    pub(crate) payload: Bytes,
+}
+
+/// Follows the calls for which handlers wait, to find a cycle.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Probe {
+    /// The call from the first entity of the path to the second.
+    pub(crate) origin: MessageId,
+    /// Counts the probes of that call.
+    pub(crate) round: u32,
+    /// The call to the last entity of the path.
+    pub(crate) last_call: MessageId,
+    pub(crate) path: Vec<EntityId>,
+}
+
+/// An item from a host to a router.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum ToRouter<'a> {
+    /// The outcome of a request that was handled, now or earlier.
+    Answer(#[serde(borrow)] RequestId<'a>, Outcome),
+    /// This copy of a request was not handled. An earlier copy may have been.
+    Rejection(RequestId<'a>, EntityError),
+}
+
+/// Identifies the request to which a host responds.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct RequestId<'a> {
+    pub(crate) type_name: &'a str,
+    pub(crate) key: &'a str,
+    pub(crate) sequence: u64,
+    /// Once a request was resent to the next owner, only that one's response counts: it may apply what the former owner
+    /// has declined.
+    pub(crate) epoch: Epoch,
+}
+
+/// An item from a node to the coordinator.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum ToCoordinator {
+    /// The first item of a session.
+    Join(Join),
+    /// Asks for a lease, which starts at this time of the node's own clock.
+    Ping { sent_us: u64 },
+    /// The node has drained this shard.
+    Released(Fence),
+    /// The node wants no shards any more.
+    Leave,
+    /// Only one is in flight at a time.
+    Batch(Batch),
+    /// Replaces the node's topic filter. Only one is in flight at a time.
+    Subscribe(Bytes),
+    /// The node has applied the topic filters of this version.
+    FiltersSeen(u64),
+}
+
+/// The types that a node can host, and the shards that it still holds.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Join {
+    /// The name of each type, and the version of its state; 0 for a volatile type.
+    pub(crate) types: Vec<(String, u32)>,
+    /// Shards of volatile types, whose entities would lose their state in a move.
+    pub(crate) claims: Vec<Fence>,
+}
+
+/// A shard and the epoch in which the sender owns it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Fence {
+    /// An index into [`Join::types`].
+    pub(crate) type_index: u32,
+    pub(crate) shard: u8,
+    pub(crate) epoch: Epoch,
+}
+
+/// A host's reads and writes. A fence without either only checks that the host still owns the shard.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Batch {
+    pub(crate) fences: Vec<Fence>,
+    /// The index of a fence, and a key.
+    pub(crate) loads: Vec<(u32, String)>,
+    pub(crate) writes: Vec<Write>,
+}
+
+/// Replaces or deletes the record of an entity.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Write {
+    /// An index into [`Batch::fences`].
+    pub(crate) fence: u32,
+    pub(crate) key: String,
+    pub(crate) record: Option<Bytes>,
+    /// The time at which the entity was to be woken, and at which it is now.
+    pub(crate) old_due_ms: Option<u64>,
+    pub(crate) new_due_ms: Option<u64>,
+}
+
+impl Write {
+    /// An upper bound of the size of its rows: the record, and two keys in the index of due times.
+    pub(crate) fn bytes(&self, type_name: &str) -> usize {
+        3 * (16 + type_name.len() + self.key.len()) + self.record.as_ref().map_or(0, Bytes::len)
+    }
+}
+
+/// An item from the coordinator to a node.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum FromCoordinator {
+    /// The routes that have changed. The first item of a session has all. No epoch is later than `version`.
+    Routes {
+        version: Epoch,
+        types: Vec<TypeRoutes>,
+    },
+    /// The topic filters that have changed, or at first all. An empty filter removes the node.
+    Filters {
+        version: u64,
+        filters: Vec<(NodeId, Bytes)>,
+    },
+    /// Grants the lease of a ping.
+    Pong {
+        sent_us: u64,
+        disk_full: Option<String>,
+    },
+    BatchDone(BatchDone),
+    /// Every node with a lease has the filter of the last [`ToCoordinator::Subscribe`].
+    Subscribed,
+    /// The entity has a reminder that is due at the leader's time `now_ms`.
+    Wake {
+        entity: EntityId,
+        now_ms: u64,
+    },
+}
+
+/// The owners of all shards of a type.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TypeRoutes {
+    pub(crate) name: String,
+    pub(crate) nodes: Vec<NodeId>,
+    pub(crate) shards: Vec<Option<ShardRoute>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ShardRoute {
+    /// An index into [`TypeRoutes::nodes`].
+    pub(crate) node: u32,
+    pub(crate) epoch: Epoch,
+    /// True if the owner must release the shard. Routers hold its messages back meanwhile.
+    pub(crate) is_draining: bool,
+}
+
+/// The answer to a [`Batch`]. The writes under all current fences are committed.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct BatchDone {
+    /// For each fence, whether it was current.
+    pub(crate) is_current: Vec<bool>,
+    /// The records of the first loads. The host repeats the others.
+    pub(crate) loaded: Result<Vec<Option<Bytes>>, EntityError>,
+}

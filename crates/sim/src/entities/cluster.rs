@@ -1,0 +1,131 @@
+//! The simulated nodes. The first ones may vote, and the others only host entities.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use starling_core::ids::NodeId;
+use starling_entities::embed::{EntityService, EntityType, ServiceConfig};
+use starling_quorum::{Quorum, QuorumConfig, Rank};
+use tokio::time::sleep;
+
+use super::environment::{Connections, Process, SimEnvironment};
+use super::storage::SimTable;
+use crate::election::cluster::raft_timeouts;
+use crate::election::disk::SimDisk;
+use crate::election::net::{NetworkPort, SimNetwork};
+use crate::rng::Rng;
+
+/// A node, running or not.
+pub(super) struct SimNode {
+    pub(super) id: NodeId,
+    pub(super) may_vote: bool,
+    pub(super) disk: SimDisk,
+    pub(super) table: SimTable,
+    skew_ms: u64,
+    incarnation: u64,
+    pub(super) running: Option<RunningNode>,
+}
+
+pub(super) struct RunningNode {
+    pub(super) process: Arc<Process>,
+    pub(super) service: EntityService,
+    pub(super) quorum: Option<Quorum>,
+}
+
+pub(super) struct EntityCluster {
+    pub(super) net: SimNetwork,
+    pub(super) connections: Connections,
+    pub(super) nodes: Vec<SimNode>,
+    is_fencing: bool,
+}
+
+impl EntityCluster {
+    pub(super) fn new(rng: &mut Rng, is_fencing: bool) -> EntityCluster {
+        let (delay_ms, drop_permille) = (*rng.pick(&[3, 20, 60]).unwrap_or(&3), *rng.pick(&[0, 20]).unwrap_or(&0));
+        let net = SimNetwork::new(Rng::new(rng.bits()), delay_ms, drop_permille, drop_permille);
+        let (candidates, services) = (*rng.pick(&[1, 3, 3, 3, 4]).unwrap_or(&3), rng.between(1, 2));
+        let node = |number: u64| SimNode {
+            id: NodeId([number as u8 + 1; 32]),
+            may_vote: number < candidates,
+            disk: SimDisk::default(),
+            table: SimTable::default(),
+            skew_ms: rng.below(2_000),
+            incarnation: 0,
+            running: None,
+        };
+        let nodes = (0..candidates + services).map(node).collect();
+        EntityCluster {
+            connections: Connections::new(net.clone(), Rng::new(rng.bits()), delay_ms),
+            net,
+            nodes,
+            is_fencing,
+        }
+    }
+
+    /// Starts a node on its disk.
+    pub(super) async fn start(&mut self, number: usize) -> Result<&RunningNode, String> {
+        let node = &mut self.nodes[number];
+        node.incarnation += 1;
+        let mut quorum = None;
+        if node.may_vote {
+            let config = QuorumConfig {
+                voters_max: 3,
+                timeouts: raft_timeouts(),
+                // Members that were down then need the leader's table.
+                log_bytes_max: 10_000,
+                table: Some(Arc::new(node.table.open())),
+                ..QuorumConfig::new(node.id)
+            };
+            let port = NetworkPort { net: self.net.clone(), node: node.id, incarnation: node.incarnation };
+            let started = Quorum::start_on(config, Arc::new(port), Box::new(node.disk.mount())).await;
+            let started = started.map_err(|error| format!("node {} does not start: {error}", node.id))?;
+            self.net.attach(node.id, node.incarnation, started.clone());
+            quorum = Some(started);
+        }
+        let (process, connections) = (Process::start(), self.connections.clone());
+        let environment =
+            SimEnvironment { node: node.id, process: Arc::clone(&process), connections, skew_ms: node.skew_ms };
+        let config = ServiceConfig {
+            types: EntityType::linked(),
+            is_host: true,
+            quorum: quorum.clone(),
+            is_fencing: self.is_fencing,
+        };
+        let service = EntityService::start(Box::new(environment), config);
+        self.connections.listen(node.id, service.clone(), quorum.clone());
+        Ok(node.running.insert(RunningNode { process, service, quorum }))
+    }
+
+    /// Kills a node, which loses its memory.
+    pub(super) async fn crash(&mut self, number: usize) {
+        let node = &mut self.nodes[number];
+        let Some(running) = node.running.take() else { return };
+        running.process.kill();
+        running.service.close();
+        node.disk.unmount();
+        drop(node.table.open());
+        self.net.detach(node.id);
+        self.connections.stop_listening(node.id);
+        drop(running);
+        // Tokio drops aborted tasks only when it next polls them.
+        sleep(Duration::from_millis(1)).await;
+    }
+
+    /// Reports the running candidates to each quorum, as the mesh does.
+    pub(super) fn notify_membership(&self) {
+        let quorums = || self.nodes.iter().filter_map(|node| Some((node.id, node.running.as_ref()?.quorum.as_ref()?)));
+        for (node, quorum) in quorums() {
+            let reachable = quorums().filter(|(other, _)| !self.net.is_cut(node, *other));
+            quorum.candidates(reachable.map(|(other, _)| (other, Rank::default())).collect());
+        }
+    }
+
+    /// Cuts a node off from those for which `is_cut` returns true.
+    pub(super) fn isolate(&self, number: usize, mut is_cut: impl FnMut() -> bool) {
+        let node = self.nodes[number].id;
+        for other in self.nodes.iter().map(|other| other.id).filter(|other| *other != node && is_cut()) {
+            self.net.cut(node, other);
+            self.net.cut(other, node);
+        }
+    }
+}

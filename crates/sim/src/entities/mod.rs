@@ -1,0 +1,49 @@
+//! Seeded simulation of entities. Real routers, hosts, coordinators and quorums run on tokio's paused clock, while nodes
+//! crash, pause, leave and lose their unflushed writes, and the network is partitioned. As in the simulation of
+//! elections, a replay may differ a little.
+//!
+//! - `cluster`: the nodes; `environment`: their connections and executors; `storage`: their tables.
+//! - `workload`: the entities and their callers; `history`: what the callers were told, and its checks; `run`: faults.
+
+mod cluster;
+mod environment;
+mod history;
+mod run;
+mod storage;
+mod workload;
+
+use std::collections::BTreeMap;
+
+/// The counts of a run, by name: faults, and the outcomes of calls.
+pub type EntityReport = BTreeMap<&'static str, u64>;
+
+/// Runs one seed to completion. An error describes the violated property. Without fencing, former owners may write.
+pub fn run_seed(seed: u64, is_fencing: bool, trace: Option<fn(&str)>) -> Result<EntityReport, String> {
+    crate::election::run_on_paused_clock(run::run(seed, is_fencing, trace))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{EntityReport, run_seed};
+
+    #[test]
+    fn acknowledged_changes_are_applied_once_and_no_read_goes_back() {
+        let mut sum = EntityReport::new();
+        for seed in 0..6 {
+            let report = run_seed(seed, true, None).unwrap_or_else(|error| {
+                panic!("seed {seed}: {error}\nreplay: cargo run -p sim --features election -- entities --seed {seed}")
+            });
+            report.into_iter().for_each(|(name, count)| *sum.entry(name).or_default() += count);
+        }
+        let faults = ["crash", "crash-all", "torn-write", "leave", "pause", "partition", "reset", "table-transfer"];
+        for name in faults.into_iter().chain(["append", "flush", "read", "reminder", "visit"]) {
+            assert!(sum.contains_key(name), "{name} was not exercised: {sum:?}");
+        }
+    }
+
+    #[test]
+    fn the_checks_fail_without_fencing() {
+        let violation = (4..40).find_map(|seed| run_seed(seed, false, None).err()).expect("no seed has failed");
+        assert!(violation.starts_with("journal "), "{violation}");
+    }
+}

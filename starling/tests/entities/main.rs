@@ -1,0 +1,9 @@
+//! Entities and topics on real nodes of one process. `examples/services` kills processes, and `sim` injects faults.
+
+#![allow(clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
+
+mod calls;
+mod clusters;
+mod common;
+mod program;
+mod topics;

@@ -1,0 +1,108 @@
+//! The entities of the tests.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use starling::entities::{Context, Durable, Entity, EntityError, Handler};
+
+/// The number of registered types.
+pub(crate) const TYPES: usize = 2;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Account {
+    pub(crate) entries: Vec<u64>,
+    pub(crate) note: String,
+    pub(crate) reminded: Vec<String>,
+}
+
+impl Entity for Account {
+    const NAME: &str = "account";
+}
+
+impl Durable for Account {
+    async fn remind(&mut self, name: &str, context: &mut Context<Account>) {
+        if name == "slow" {
+            return tokio::time::sleep(Duration::from_millis(1_500)).await;
+        }
+        self.reminded.push(name.to_owned());
+        if self.reminded.iter().filter(|other| *other == name).count() == 3 {
+            context.cancel_reminder(name);
+        }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Command {
+    Read,
+    Push(u64),
+    Note(String),
+    PushAndPanic,
+    Hang,
+    Delete,
+    Remind { name: String, after: Duration, is_periodic: bool },
+}
+
+impl Handler<Command> for Account {
+    type Reply = Account;
+
+    async fn handle(&mut self, command: Command, context: &mut Context<Account>) -> Account {
+        match command {
+            Command::Read => {}
+            Command::Push(number) => {
+                let mut entries = std::mem::take(&mut self.entries);
+                tokio::task::yield_now().await;
+                entries.push(number);
+                self.entries = entries;
+            }
+            Command::Note(note) => self.note = note,
+            Command::PushAndPanic => {
+                self.entries.push(0);
+                panic!("for the test");
+            }
+            Command::Hang => std::future::pending().await,
+            Command::Delete => context.delete(),
+            Command::Remind { name, after, is_periodic: true } => context.remind_every(&name, after).unwrap(),
+            Command::Remind { name, after, .. } => context.remind_after(&name, after).unwrap(),
+        }
+        self.clone()
+    }
+}
+
+/// Waits, and then calls each of these accounts from the handler of the one before.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Relay(pub(crate) Duration, pub(crate) Vec<String>);
+
+impl Handler<Relay> for Account {
+    type Reply = Result<(), EntityError>;
+
+    async fn handle(&mut self, Relay(delay, keys): Relay, context: &mut Context<Account>) -> Self::Reply {
+        tokio::time::sleep(delay).await;
+        let Some((next, rest)) = keys.split_first() else { return Ok(()) };
+        context.entity::<Account>(next).send(Relay(delay, rest.to_vec())).await?
+    }
+}
+
+starling::entity!(durable Account: Command, Relay);
+
+/// Counts its messages, without stored state.
+#[derive(Default)]
+pub(crate) struct Visits(u64);
+
+impl Entity for Visits {
+    const NAME: &str = "visits";
+    const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Visit;
+
+impl Handler<Visit> for Visits {
+    type Reply = u64;
+
+    async fn handle(&mut self, _: Visit, _: &mut Context<Visits>) -> u64 {
+        self.0 += 1;
+        self.0
+    }
+}
+
+starling::entity!(volatile Visits: Visit);
