@@ -3,93 +3,18 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+mod service;
+mod web_shop;
+
+use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use starling::mesh::parse_addr;
 use starling::{ClusterSecret, DataDir, Node, NodeConfig, NodeRole, Ticket, TicketRole};
 
-const TEST_TIMEOUT: Duration = Duration::from_secs(30);
-const SECRET: &str = "STARLING_SECRET";
-
-/// The path of the example beside this test's binary.
-fn example(name: &str) -> PathBuf {
-    let binary = std::env::current_exe().unwrap();
-    let path = binary.ancestors().nth(2).unwrap().join("examples").join(name);
-    assert!(path.exists(), "the example {name} was not built: run `cargo build --examples` first");
-    path
-}
-
-struct Service {
-    child: Child,
-    /// The address for requests.
-    address: String,
-    /// The address at which other nodes join, if the service has printed one.
-    node: Option<String>,
-}
-
-impl Service {
-    fn start(program: &PathBuf, join: Option<&str>, secret: &str) -> Service {
-        Service::run(Command::new(program).env(SECRET, secret).args(join.iter().flat_map(|join| ["--join", join])))
-    }
-
-    fn run(command: &mut Command) -> Service {
-        let mut child = command.args(["--listen", "127.0.0.1:0"]).stdout(Stdio::piped()).spawn().unwrap();
-        let lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
-        let mut service = Service { child, address: String::new(), node: None };
-        for line in lines {
-            if let Some((_, node)) = line.split_once("--join ") {
-                service.node = Some(node.to_owned());
-            } else if let Some((_, address)) = line.split_once("http://") {
-                service.address = address.to_owned();
-                return service;
-            }
-        }
-        panic!("the service exited during startup");
-    }
-
-    fn words(&self, text: &str) -> serde_json::Value {
-        self.request(&format!("GET /words?text={text}"))
-    }
-
-    fn request(&self, request: &str) -> serde_json::Value {
-        let mut stream = TcpStream::connect(&self.address).unwrap();
-        stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
-        let address = &self.address;
-        write!(stream, "{request} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-        assert!(head.starts_with("HTTP/1.1 200"), "{answer}");
-        serde_json::from_str(body).unwrap_or_else(|error| panic!("{error}: {answer}"))
-    }
-
-    /// Stops the service like Ctrl-C.
-    fn interrupt(mut self) {
-        kill(Pid::from_raw(self.child.id() as i32), Signal::SIGINT).unwrap();
-        let deadline = Instant::now() + TEST_TIMEOUT;
-        while self.child.try_wait().unwrap().is_none() {
-            assert!(Instant::now() < deadline, "the service has not ended");
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        assert!(self.child.wait().unwrap().success());
-    }
-}
-
-impl Drop for Service {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
+use self::service::{Service, example};
 
 fn two_services_share_an_actor(name: &str) {
     let program = example(name);
