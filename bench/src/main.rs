@@ -16,6 +16,7 @@ mod array;
 mod bag;
 #[cfg(feature = "queries")]
 mod csv;
+mod entities;
 mod failover;
 #[cfg(feature = "queries")]
 mod h2o;
@@ -98,6 +99,8 @@ enum BenchCommand {
     Wire(CommonOptions),
     /// Measure asks and tells between actors of two processes, and of two threads.
     Actors(CommonOptions),
+    /// Measure entities: calls with and without stored state, their memory, and the pause after a node is killed.
+    Entities(CommonOptions),
     /// Measure computations over large arrays, against single-process baselines.
     #[cfg(feature = "arrays")]
     Array(CommonOptions),
@@ -184,6 +187,16 @@ enum BenchCommand {
         /// The core to which the process is pinned.
         #[arg(long, value_name = "N")]
         core: Option<usize>,
+    },
+    /// Run a voter for `entities`. This program starts it itself.
+    #[command(hide = true)]
+    EntityHost {
+        /// Its data directory.
+        data_dir: PathBuf,
+        /// The number of voters for which it waits.
+        voters: usize,
+        /// The node that it joins.
+        join: Option<String>,
     },
     /// Host a node of the mesh for `wire`. This program starts it itself.
     #[command(hide = true)]
@@ -311,9 +324,13 @@ fn run(command: BenchCommand) -> anyhow::Result<bool> {
     let (common, outcome) = match &command {
         BenchCommand::RawTcp => return raw_tcp::serve().map(|()| true),
         BenchCommand::ActorHost { core } => return actors::host(*core).map(|()| true),
+        BenchCommand::EntityHost { data_dir, voters, join } => {
+            return entities::host(data_dir, *voters, join.as_deref()).map(|()| true);
+        }
         BenchCommand::WireHost { nbytes } => return wire::host(*nbytes).map(|()| true),
         BenchCommand::Wire(common) => (common, wire::run(&common.plan("wire"), report_to)),
         BenchCommand::Actors(common) => (common, actors::run(&common.plan("actors"), &common.peer, report_to)),
+        BenchCommand::Entities(common) => (common, entities::run(&common.plan("entities"), &common.peer, report_to)),
         BenchCommand::Tasks(common) => (common, tasks::run(&common.plan("tasks"), &common.peer, report_to)),
         BenchCommand::Taskbench { width, steps, common } => {
             let size = taskbench::GridSize { width: *width, steps: *steps };
