@@ -78,6 +78,7 @@ nav:
       - arrays.md
       - jobs.md
       - actors.md
+      - entities.md
       - coordination.md
       - from-dask.md
   - SQL and files:
@@ -115,6 +116,7 @@ nav:
       - internals/mesh.md
       - internals/exchange.md
       - internals/queries.md
+      - internals/entities.md
       - internals/arrays.md
       - internals/python.md
       - internals/native-frames.md
