@@ -122,6 +122,7 @@ def test_resample_keeps_the_bins_of_dask_where_it_loses_none():
 
 def test_the_index_of_a_result(rows):
     check(rows.s.value_counts().nlargest(2).index, rows.groupby("t").x.sum().index)
+    check(rows[["k", "x"]].count().index)
     check(rows.set_index("k").index, is_native=False)
 
 

@@ -49,12 +49,15 @@ class Cte:
     """True if it is expensive enough to materialize when several queries read it."""
     is_nondeterministic: bool = False
     """True if two evaluations may differ, as float sums do. It is materialized if it is read more than once."""
+    is_reduction: bool = False
+    """True if it aggregates without `GROUP BY`. It must have one row even if none of its columns is used."""
 
     def text(self, used: set[str], rewrite: Callable[[str], str] = str) -> str:
         used_positions = [i for i, name in enumerate(self.columns) if name in used]
+        placeholder = "count(*) AS one" if self.is_reduction else "1 AS one"
         return " UNION ALL ".join(
             rewrite(
-                f"SELECT {', '.join(f'{values[i]} AS {self.columns[i]}' for i in used_positions) or '1 AS one'} {tail}"
+                f"SELECT {', '.join(f'{values[i]} AS {self.columns[i]}' for i in used_positions) or placeholder} {tail}"
             )
             for values, tail in self.selects
         )
@@ -144,9 +147,17 @@ class CteBuilder:
     def new_name(self, kind: str) -> str:
         return f"{kind}{next(self._numbers)}"
 
-    def add(self, selects: list[tuple[list[str], str]], is_costly: bool, is_nondeterministic: bool) -> Cte:
+    def add(
+        self,
+        selects: list[tuple[list[str], str]],
+        is_costly: bool,
+        is_nondeterministic: bool,
+        is_reduction: bool = False,
+    ) -> Cte:
         columns = [self.new_name("col") for _ in selects[0][0]]
-        self._ctes.append(cte := Cte(self.new_name("step"), columns, selects, is_costly, is_nondeterministic))
+        self._ctes.append(
+            cte := Cte(self.new_name("step"), columns, selects, is_costly, is_nondeterministic, is_reduction)
+        )
         return cte
 
     def add_extension(self, relation: str, filters: tuple[str, ...]) -> Extension:

@@ -306,13 +306,19 @@ class Translator:
         return numbered is not None and numbered.is_aligned_with(frame) and numbered.order == frame.order
 
     def select(
-        self, frame: Frame, tail: str | None = None, *, is_costly: bool = False, is_nondeterministic: bool = False
+        self,
+        frame: Frame,
+        tail: str | None = None,
+        *,
+        is_costly: bool = False,
+        is_nondeterministic: bool = False,
+        is_reduction: bool = False,
     ) -> Frame:
         """Wraps the frame in a new CTE, and returns a frame that selects from it. `tail` overrides the text from `FROM`
         on."""
         columns = [value for value in frame.values() if isinstance(value, Column)]
         texts = list(dict.fromkeys(text for item in columns for text in (item.sql, item.null_indicator) if text))
-        cte = self.ctes.add([(texts, tail or frame.from_clause())], is_costly, is_nondeterministic)
+        cte = self.ctes.add([(texts, tail or frame.from_clause())], is_costly, is_nondeterministic, is_reduction)
         names = dict(zip(texts, cte.columns, strict=True))
 
         def rename(value: Value) -> Value:

@@ -44,7 +44,11 @@ def reduce_to_row(translate: Translator, expr: Expr) -> Frame:
     name = f"population {name}" if options.get("ddof") == 0 else name
     values = tuple(aggregate(name, Scope.COLUMN, column) for column in columns)
     return translate.select(
-        Frame(None, values), frame.from_clause(), is_costly=True, is_nondeterministic=has_rounding_error(values)
+        Frame(None, values),
+        frame.from_clause(),
+        is_costly=True,
+        is_nondeterministic=has_rounding_error(values),
+        is_reduction=True,
     )
 
 
