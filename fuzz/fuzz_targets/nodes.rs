@@ -1,8 +1,10 @@
-//! The quorum's messages and files, those of links and remote actors, the file of peers, and the dashboard's headers.
+//! The quorum's messages and files, those of links, remote actors and entities, the file of peers, and the dashboard's
+//! headers.
 
 #![no_main]
 
 use starling_actors as _;
+use starling_entities as _;
 use starling_link as _;
 use starling_observe as _;
 use starling_quorum as _;

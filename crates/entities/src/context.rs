@@ -1,6 +1,7 @@
 //! What a handler can use besides its entity: [`Context`].
 
 use std::marker::PhantomData;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -82,7 +83,7 @@ impl<E: Durable> Context<E> {
         if period < PERIOD_MIN {
             return Err(EntityError::Invalid(format!("the period of a reminder must be at least {PERIOD_MIN:?}")));
         }
-        self.set_reminder(name, period, Some(millis(period)))
+        self.set_reminder(name, period, NonZeroU64::new(millis(period)))
     }
 
     /// Cancels a reminder, and returns whether there was one.
@@ -97,7 +98,7 @@ impl<E: Durable> Context<E> {
         self.invocation.is_deleted = true;
     }
 
-    fn set_reminder(&mut self, name: &str, delay: Duration, period_ms: Option<u64>) -> Result<(), EntityError> {
+    fn set_reminder(&mut self, name: &str, delay: Duration, period_ms: Option<NonZeroU64>) -> Result<(), EntityError> {
         check_length("the name of the reminder", name, NAME_BYTES_MAX)?;
         if !self.cancel_reminder(name) && self.invocation.reminders.len() >= REMINDERS_MAX {
             return Err(EntityError::Invalid(format!("an entity has at most {REMINDERS_MAX} reminders")));

@@ -24,6 +24,8 @@ mod entity;
 mod entity_ref;
 mod environment;
 mod error;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 mod host;
 mod ids;
 #[cfg(test)]

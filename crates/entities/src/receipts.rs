@@ -66,7 +66,7 @@ impl Receipts {
             receipts.drop_oldest();
         }
         (receipts.last, receipts.deadline_ms) = (id.sequence, receipts.deadline_ms.max(deadline_ms));
-        receipts.bytes += size_of_outcome(&outcome);
+        receipts.bytes = receipts.bytes.saturating_add(size_of_outcome(&outcome));
         receipts.outcomes.push_back((id.sequence, outcome));
         while self.bytes() > OUTCOME_BYTES_MAX {
             self.senders

@@ -5,6 +5,8 @@
 //! | `e`, the length of the type's name, that name, the entity's key | [`FORMAT`] and a [`Record`], in postcard's encoding |
 //! | `r`, a due time as 8 big-endian bytes, then as above | empty |
 
+use std::num::NonZeroU64;
+
 use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +32,7 @@ pub(crate) struct Reminder {
     pub(crate) name: String,
     /// Unix time.
     pub(crate) due_ms: u64,
-    pub(crate) period_ms: Option<u64>,
+    pub(crate) period_ms: Option<NonZeroU64>,
 }
 
 impl Record {
@@ -95,7 +97,7 @@ mod tests {
 
     #[test]
     fn rows_of_format_1_keep_their_bytes() {
-        let reminders = vec![Reminder { name: "r".to_owned(), due_ms: 9, period_ms: Some(100) }];
+        let reminders = vec![Reminder { name: "r".to_owned(), due_ms: 9, period_ms: NonZeroU64::new(100) }];
         let mut record = Record { state: Some((2, Bytes::from_static(&[0xf5]))), reminders, ..Record::default() };
         record.receipts.insert(MessageId { sender: 3, sequence: 4 }, 4, 5, Ok(Bytes::from_static(&[0xf6])));
         let bytes = [1, 1, 2, 1, 0xf5, 1, 1, b'r', 9, 1, 100, 1, 3, 4, 5, 1, 4, 0, 1, 0xf6, 17];

@@ -193,8 +193,9 @@ impl Runner {
                 }
                 reminders
             };
-            let next_ms =
-                reminder.period_ms.map(|period| now_ms.saturating_add(period - (now_ms - reminder.due_ms) % period));
+            let next_ms = reminder
+                .period_ms
+                .map(|period| now_ms.saturating_add(period.get() - (now_ms - reminder.due_ms) % period));
             let handled =
                 self.invoke(activation, persistence.remind, reminder.name.as_bytes(), None, rescheduled(next_ms)).await;
             let change = handled.map(|(_, change)| change).unwrap_or_else(|error| {

@@ -7,41 +7,37 @@
 //! ```
 //!
 //! - `activation`: runs an entity. `committer`: its loads and commits. `passivation`: removes idle entities.
-//! - `serve`: the connections of other nodes' routers.
+//! - `mailbox`: its queue. `serve`: the connections of other nodes' routers.
 
 mod activation;
 mod committer;
+mod mailbox;
 pub(crate) mod passivation;
 pub(crate) mod serve;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::{AbortHandle, Abortable, FutureExt};
 use lru::LruCache;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
 use self::activation::Activation;
 use self::committer::Committer;
 pub(crate) use self::committer::{BATCH_BYTES, BATCH_OPERATIONS_MAX};
+pub(crate) use self::mailbox::ReplyTo;
+use self::mailbox::{IncomingCall, Mailbox, Work};
 use crate::entity_ref::DEADLINE_MAX;
 use crate::error::EntityError;
 use crate::ids::{EntityId, Epoch, MessageId, SHARDS, shard_of};
 use crate::node::{EntityNode, EntityStats};
-use crate::outbox::Outbox;
-use crate::receipts::Outcome;
-use crate::registry::{EntityType, HandlerFn};
-use crate::router::{self, CALL_OVERHEAD_BYTES};
-use crate::wire::{Fence, Request, RequestId, ShardRoute, ToCoordinator, ToRouter};
+use crate::registry::EntityType;
+use crate::router::CALL_OVERHEAD_BYTES;
+use crate::wire::{Fence, Request, RequestId, ShardRoute, ToCoordinator};
 
-/// The bounds of one mailbox. Each sending node may fill a sixteenth of the first, and an eighth of the second.
-const MAILBOX_MESSAGES_MAX: usize = 16_384;
-const MAILBOX_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The bound of all mailboxes together.
 const QUEUED_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// The time that running handlers get to finish before their shard moves. Its other entities wait meanwhile.
@@ -89,57 +85,6 @@ enum SlotState {
     /// `None` only while the entity is being started.
     Idle(Option<Box<Activation>>),
     Running(Box<Mailbox>),
-}
-
-/// The queue of a running entity. Dropping it cancels the entity's task.
-struct Mailbox {
-    calls: VecDeque<IncomingCall>,
-    /// The size of `calls`.
-    bytes: usize,
-    /// The leader's time, if reminders are due.
-    wake_ms: Option<u64>,
-    /// The call that is being handled.
-    current: Option<MessageId>,
-    task: Option<AbortHandle>,
-}
-
-struct IncomingCall {
-    id: MessageId,
-    first_unanswered: u64,
-    is_resent: bool,
-    deadline: Instant,
-    handler: HandlerFn,
-    payload: Bytes,
-    reply_to: ReplyTo,
-    _permit: OwnedSemaphorePermit,
-}
-
-/// The next thing that an entity handles.
-enum Work {
-    Call(IncomingCall),
-    Reminders { now_ms: u64 },
-}
-
-/// The router that waits for a call.
-pub(crate) enum ReplyTo {
-    Local,
-    Remote(Arc<Outbox>),
-}
-
-impl ReplyTo {
-    fn answer(&self, node: &EntityNode, request: RequestId<'_>, outcome: Outcome) {
-        match self {
-            ReplyTo::Local => router::answer(node, request, outcome),
-            ReplyTo::Remote(outbox) => outbox.push(&ToRouter::Answer(request, outcome)),
-        }
-    }
-
-    fn reject(&self, node: &EntityNode, request: RequestId<'_>, error: EntityError) {
-        match self {
-            ReplyTo::Local => router::reject(node, request, error),
-            ReplyTo::Remote(outbox) => outbox.push(&ToRouter::Rejection(request, error)),
-        }
-    }
 }
 
 impl Host {
@@ -208,8 +153,7 @@ impl Shard {
             let (task, registration) = AbortHandle::new_pair();
             let run = activation::run(Arc::clone(node), Arc::clone(ownership), Arc::clone(&key), activation);
             node.environment.spawn_handler(Box::pin(Abortable::new(run, registration).map(drop)));
-            let calls = VecDeque::with_capacity(1);
-            SlotState::Running(Box::new(Mailbox { calls, bytes: 0, wake_ms: None, current: None, task: Some(task) }))
+            SlotState::Running(Box::new(Mailbox::new(task)))
         };
         let slot =
             self.entities.get_or_insert_mut(Arc::clone(&key), || Slot { state: start(None), last_used: now, bytes: 0 });
@@ -240,54 +184,12 @@ impl Shard {
         if let Some(work) = mailbox.pop(now).filter(|_| !self.is_draining) {
             return Some(work);
         }
-        mailbox.task = None;
+        mailbox.detach_task();
         let activation = activation.take()?;
         let bytes = activation.bytes();
         self.bytes = self.bytes - std::mem::replace(&mut slot.bytes, bytes) + bytes;
         slot.state = SlotState::Idle(Some(activation));
         None
-    }
-}
-
-impl Mailbox {
-    fn pop(&mut self, now: Instant) -> Option<Work> {
-        self.drop_expired(now);
-        // Reminders and calls take turns, since a slow periodic reminder is always due.
-        let was_call = self.current.take().is_some();
-        if let Some(now_ms) = self.wake_ms.take_if(|_| was_call || self.calls.is_empty()) {
-            return Some(Work::Reminders { now_ms });
-        }
-        let call = self.calls.pop_front()?;
-        self.bytes -= call.payload.len();
-        self.current = Some(call.id);
-        Some(Work::Call(call))
-    }
-
-    fn is_full(&self) -> bool {
-        self.calls.len() >= MAILBOX_MESSAGES_MAX || self.bytes >= MAILBOX_BYTES_MAX
-    }
-
-    /// Removes and returns the calls that match.
-    fn extract(&mut self, matches: impl Fn(&IncomingCall) -> bool) -> VecDeque<IncomingCall> {
-        let extracted: VecDeque<_>;
-        (extracted, self.calls) = std::mem::take(&mut self.calls).into_iter().partition(matches);
-        self.bytes -= extracted.iter().map(|call| call.payload.len()).sum::<usize>();
-        extracted
-    }
-
-    /// Drops the oldest calls as far as their senders have given them up.
-    fn drop_expired(&mut self, now: Instant) {
-        while let Some(call) = self.calls.pop_front_if(|call| call.deadline <= now) {
-            self.bytes -= call.payload.len();
-        }
-    }
-}
-
-impl Drop for Mailbox {
-    fn drop(&mut self) {
-        if let Some(task) = &self.task {
-            task.abort();
-        }
     }
 }
 
@@ -307,24 +209,9 @@ pub(crate) fn deliver(
     let handler = node.types[type_index].handler(message)?;
     let bytes = (CALL_OVERHEAD_BYTES + payload.len()) as u32;
     let permit = Arc::clone(&node.host.capacity).try_acquire_many_owned(bytes).map_err(|_| EntityError::Full)?;
-    let mailbox = shard.mailbox(node, key, now);
-    mailbox.drop_expired(now);
-    if mailbox.is_full() {
-        return Err(EntityError::Full);
-    }
     let deadline = now + Duration::from_millis(timeout_ms.into()).min(DEADLINE_MAX);
-    mailbox.bytes += payload.len();
-    mailbox.calls.push_back(IncomingCall {
-        id,
-        first_unanswered,
-        is_resent,
-        deadline,
-        handler,
-        payload,
-        reply_to,
-        _permit: permit,
-    });
-    Ok(())
+    let call = IncomingCall { id, first_unanswered, is_resent, deadline, handler, payload, reply_to, _permit: permit };
+    shard.mailbox(node, key, now).push(call, now)
 }
 
 /// Lets an entity handle its due reminders.
@@ -336,9 +223,7 @@ pub(crate) fn wake(node: &Arc<EntityNode>, entity: &EntityId, now_ms: u64) {
 
 /// Returns whether a call is in the entity's mailbox or in its handler.
 pub(crate) fn is_unhandled(node: &EntityNode, entity: &EntityId, call: MessageId) -> bool {
-    let has_call =
-        |mailbox: &mut Mailbox| mailbox.current == Some(call) || mailbox.calls.iter().any(|other| other.id == call);
-    with_shard_of(node, entity, |shard| shard.running_mailbox(&entity.key).map(has_call)).unwrap_or(false)
+    with_shard_of(node, entity, |shard| Some(shard.running_mailbox(&entity.key)?.contains(call))).unwrap_or(false)
 }
 
 /// Rejects the call from the first entity of a cycle to the second, unless its handler has started.

@@ -1,0 +1,135 @@
+//! The queue of a running entity, and the calls in it.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::AbortHandle;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
+
+use crate::error::EntityError;
+use crate::ids::MessageId;
+use crate::node::EntityNode;
+use crate::outbox::Outbox;
+use crate::receipts::Outcome;
+use crate::registry::HandlerFn;
+use crate::router;
+use crate::wire::{RequestId, ToRouter};
+
+/// The bounds of one mailbox. Each sending node may fill a sixteenth of the first, and an eighth of the second.
+const MAILBOX_MESSAGES_MAX: usize = 16_384;
+const MAILBOX_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// The queue of a running entity. Dropping it cancels the entity's task.
+pub(super) struct Mailbox {
+    calls: VecDeque<IncomingCall>,
+    /// The size of `calls`.
+    bytes: usize,
+    /// The leader's time, if reminders are due.
+    pub(super) wake_ms: Option<u64>,
+    /// The call that is being handled.
+    current: Option<MessageId>,
+    task: Option<AbortHandle>,
+}
+
+pub(super) struct IncomingCall {
+    pub(super) id: MessageId,
+    pub(super) first_unanswered: u64,
+    pub(super) is_resent: bool,
+    pub(super) deadline: Instant,
+    pub(super) handler: HandlerFn,
+    pub(super) payload: Bytes,
+    pub(super) reply_to: ReplyTo,
+    pub(super) _permit: OwnedSemaphorePermit,
+}
+
+/// The next thing that an entity handles.
+pub(super) enum Work {
+    Call(IncomingCall),
+    Reminders { now_ms: u64 },
+}
+
+/// The router that waits for a call.
+pub(crate) enum ReplyTo {
+    Local,
+    Remote(Arc<Outbox>),
+}
+
+impl ReplyTo {
+    pub(super) fn answer(&self, node: &EntityNode, request: RequestId<'_>, outcome: Outcome) {
+        match self {
+            ReplyTo::Local => router::answer(node, request, outcome),
+            ReplyTo::Remote(outbox) => outbox.push(&ToRouter::Answer(request, outcome)),
+        }
+    }
+
+    pub(super) fn reject(&self, node: &EntityNode, request: RequestId<'_>, error: EntityError) {
+        match self {
+            ReplyTo::Local => router::reject(node, request, error),
+            ReplyTo::Remote(outbox) => outbox.push(&ToRouter::Rejection(request, error)),
+        }
+    }
+}
+
+impl Mailbox {
+    pub(super) fn new(task: AbortHandle) -> Mailbox {
+        Mailbox { calls: VecDeque::with_capacity(1), bytes: 0, wake_ms: None, current: None, task: Some(task) }
+    }
+
+    pub(super) fn push(&mut self, call: IncomingCall, now: Instant) -> Result<(), EntityError> {
+        self.drop_expired(now);
+        if self.calls.len() >= MAILBOX_MESSAGES_MAX || self.bytes >= MAILBOX_BYTES_MAX {
+            return Err(EntityError::Full);
+        }
+        self.bytes += call.payload.len();
+        self.calls.push_back(call);
+        Ok(())
+    }
+
+    /// Returns whether a call is queued or being handled.
+    pub(super) fn contains(&self, id: MessageId) -> bool {
+        self.current == Some(id) || self.calls.iter().any(|call| call.id == id)
+    }
+
+    /// Lets the task end by itself.
+    pub(super) fn detach_task(&mut self) {
+        self.task = None;
+    }
+
+    pub(super) fn pop(&mut self, now: Instant) -> Option<Work> {
+        self.drop_expired(now);
+        // Reminders and calls take turns, since a slow periodic reminder is always due.
+        let was_call = self.current.take().is_some();
+        if let Some(now_ms) = self.wake_ms.take_if(|_| was_call || self.calls.is_empty()) {
+            return Some(Work::Reminders { now_ms });
+        }
+        let call = self.calls.pop_front()?;
+        self.bytes -= call.payload.len();
+        self.current = Some(call.id);
+        Some(Work::Call(call))
+    }
+
+    /// Removes and returns the calls that match.
+    pub(super) fn extract(&mut self, matches: impl Fn(&IncomingCall) -> bool) -> VecDeque<IncomingCall> {
+        let extracted: VecDeque<_>;
+        (extracted, self.calls) = std::mem::take(&mut self.calls).into_iter().partition(matches);
+        self.bytes -= extracted.iter().map(|call| call.payload.len()).sum::<usize>();
+        extracted
+    }
+
+    /// Drops the oldest calls as far as their senders have given them up.
+    fn drop_expired(&mut self, now: Instant) {
+        while let Some(call) = self.calls.pop_front_if(|call| call.deadline <= now) {
+            self.bytes -= call.payload.len();
+        }
+    }
+}
+
+impl Drop for Mailbox {
+    fn drop(&mut self) {
+        if let Some(task) = &self.task {
+            task.abort();
+        }
+    }
+}
