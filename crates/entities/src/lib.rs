@@ -11,6 +11,7 @@
 //! - `entity`, `context`, `entity_ref`, `topics`, `error`: what programs use. `registry`: entity types, type-erased.
 //! - `router`: a node's unanswered calls, which it resends when a shard moves. `host`: a node's active entities.
 //! - `session`: a node's link to the `coordinator`, which runs on the leader, assigns shards and writes the table.
+//!   `linger`: the size of its batches.
 //! - `record`, `receipts`, `storage`: the stored form. `wire`, `outbox`, `codec`: the messages.
 //! - `environment`: the network, the clock and the executors, which the node or the simulator provides.
 
@@ -30,6 +31,7 @@ mod host;
 mod ids;
 #[cfg(test)]
 mod layout_tests;
+mod linger;
 mod node;
 mod outbox;
 mod receipts;

@@ -1,7 +1,7 @@
 //! The messages between nodes. A frame is a sequence of items in postcard's encoding. New variants go at the end.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use starling_core::ids::NodeId;
 
 use crate::error::EntityError;
@@ -46,7 +46,13 @@ pub(crate) struct Request<'a> {
     /// True if another copy may still arrive. The receipt is then stored even if the state does not change.
     pub(crate) is_resent: bool,
     pub(crate) message: &'a str,
-    pub(crate) payload: Bytes,
+    #[serde(serialize_with = "serialize_bytes")]
+    pub(crate) payload: &'a [u8],
+}
+
+/// Serde would write a slice byte by byte.
+fn serialize_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(bytes)
 }
 
 /// Follows the calls for which handlers wait, to find a cycle.

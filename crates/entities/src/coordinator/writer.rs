@@ -11,13 +11,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_quorum::{TableError, TableWrite};
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Coordinator, Peer};
 use crate::environment::ConnectError;
 use crate::error::EntityError;
 use crate::host::{BATCH_BYTES, BATCH_OPERATIONS_MAX};
 use crate::ids::{KEY_BYTES_MAX, shard_of};
+use crate::linger::Linger;
 use crate::record::{due_key, record_key};
 use crate::wire::{Batch, BatchDone, FromCoordinator};
 
@@ -91,15 +92,10 @@ impl QueuedBatch {
 
 /// Returns when this node no longer leads.
 pub(super) async fn run(coordinator: &Coordinator, mut queue: mpsc::Receiver<QueuedBatch>) -> Option<()> {
+    let mut linger = Linger::default();
     loop {
-        let mut batches = vec![queue.recv().await?];
-        let mut bytes = batches[0].bytes();
-        while bytes < BATCH_BYTES
-            && let Ok(batch) = queue.try_recv()
-        {
-            bytes += batch.bytes();
-            batches.push(batch);
-        }
+        let batches = next_round(&mut queue, &linger).await?;
+        let started = Instant::now();
         let answers = match create_table(coordinator).await? {
             Ok(()) => run_round(coordinator, &batches).await?,
             // A host writes only what it has loaded, so it has nothing else.
@@ -108,11 +104,27 @@ pub(super) async fn run(coordinator: &Coordinator, mut queue: mpsc::Receiver<Que
                 loaded: Err(EntityError::Unsupported(reason.clone())),
             })),
         };
+        linger.record(batches.iter().map(|queued| queued.batch.writes.len()).sum(), started.elapsed());
         for (queued, done) in batches.iter().zip(answers) {
             queued.peer.has_batch.store(false, Ordering::SeqCst);
             queued.peer.outbox.push(&FromCoordinator::BatchDone(done));
         }
     }
+}
+
+async fn next_round(queue: &mut mpsc::Receiver<QueuedBatch>, linger: &Linger) -> Option<Vec<QueuedBatch>> {
+    let mut next = Some(queue.recv().await?);
+    let (mut batches, mut bytes, mut writes, deadline) = (Vec::new(), 0, 0, linger.deadline());
+    while let Some(queued) = next.take() {
+        (bytes, writes) = (bytes + queued.bytes(), writes + queued.batch.writes.len());
+        batches.push(queued);
+        next = match linger.is_large(writes) {
+            _ if bytes >= BATCH_BYTES => None,
+            true => queue.try_recv().ok(),
+            false => timeout_at(deadline, queue.recv()).await.ok().flatten(),
+        };
+    }
+    Some(batches)
 }
 
 async fn run_round(coordinator: &Coordinator, batches: &[QueuedBatch]) -> Option<Vec<BatchDone>> {

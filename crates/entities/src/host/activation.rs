@@ -93,7 +93,7 @@ impl Runner {
     /// Returns `None` whenever it ends.
     async fn run(&self, mut activation: Option<Box<Activation>>) -> Option<()> {
         if activation.is_none() {
-            match self.load().await? {
+            match Box::pin(self.load()).await? {
                 Ok(record) => {
                     let record = Arc::new(Mutex::new(PendingRecord::new(record)));
                     activation = Some(Box::new(Activation { instance: None, encoded: Bytes::new(), record }));

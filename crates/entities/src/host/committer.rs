@@ -7,9 +7,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
 
 use super::{Ownership, ReplyTo};
 use crate::error::EntityError;
+use crate::linger::Linger;
 use crate::node::EntityNode;
 use crate::outbox::Outbox;
 use crate::receipts::Outcome;
@@ -148,14 +150,25 @@ impl Committer {
         outbox: &Outbox,
         mut done: mpsc::Receiver<BatchDone>,
     ) -> Option<()> {
+        let mut linger = Linger::default();
         loop {
-            let (batch, operations) = self.next_batch();
+            self.wait_for_queue(|length| length > 0).await;
+            // The batch leaves as it is if no more operations come.
+            let _ = timeout_at(linger.deadline(), self.wait_for_queue(|length| linger.is_large(length))).await;
+            let ((batch, operations), started) = (self.next_batch(), Instant::now());
             if operations.is_empty() {
-                self.wake.notified().await;
                 continue;
             }
             outbox.push(&ToCoordinator::Batch(batch));
-            self.finish(node, operations, done.recv().await?)?;
+            let done = done.recv().await?;
+            linger.record(operations.len(), started.elapsed());
+            self.finish(node, operations, done)?;
+        }
+    }
+
+    async fn wait_for_queue(&self, has_length: impl Fn(usize) -> bool) {
+        while !has_length(self.queue.lock().len()) {
+            self.wake.notified().await;
         }
     }
 

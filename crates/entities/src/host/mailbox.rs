@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::future::AbortHandle;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
@@ -39,7 +38,7 @@ pub(super) struct IncomingCall {
     pub(super) is_resent: bool,
     pub(super) deadline: Instant,
     pub(super) handler: HandlerFn,
-    pub(super) payload: Bytes,
+    pub(super) payload: Box<[u8]>,
     pub(super) reply_to: ReplyTo,
     pub(super) _permit: OwnedSemaphorePermit,
 }

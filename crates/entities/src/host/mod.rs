@@ -210,6 +210,7 @@ pub(crate) fn deliver(
     let bytes = (CALL_OVERHEAD_BYTES + payload.len()) as u32;
     let permit = Arc::clone(&node.host.capacity).try_acquire_many_owned(bytes).map_err(|_| EntityError::Full)?;
     let deadline = now + Duration::from_millis(timeout_ms.into()).min(DEADLINE_MAX);
+    let payload = payload.into();
     let call = IncomingCall { id, first_unanswered, is_resent, deadline, handler, payload, reply_to, _permit: permit };
     shard.mailbox(node, key, now).push(call, now)
 }

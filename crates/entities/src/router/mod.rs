@@ -246,7 +246,7 @@ fn transmit(
         timeout_ms: call.deadline.saturating_duration_since(now).as_millis() as u32 + 1,
         is_resent,
         message,
-        payload: payload.clone(),
+        payload,
     };
     match link {
         Some(link) => link.push(&ToHost::Request(request)),
@@ -309,17 +309,17 @@ fn finish(node: &EntityNode, request: RequestId<'_>, complete: impl FnOnce(Call)
     let queue = shard.queues.get_mut(request.key)?;
     let index = queue.calls.binary_search_by_key(&request.sequence, |call| call.sequence).ok();
     complete(queue.calls.remove(index.filter(|index| queue.calls[*index].epoch == request.epoch)?)?);
-    if queue.is_unused() {
-        shard.queues.remove(request.key);
-    }
+    // The timer removes the queue unless it is used again.
     Some(())
 }
 
 /// Enforces deadlines, reopens connections and looks for cycles.
 pub(crate) async fn run_timer(node: Arc<EntityNode>) {
+    let mut swept_at = 0;
     loop {
         sleep(TICK).await;
-        if node.router.is_idle() {
+        let sequence = node.router.next_sequence.load(Ordering::Relaxed);
+        if node.router.is_idle() && std::mem::replace(&mut swept_at, sequence) == sequence {
             continue;
         }
         let (now, refusal) = (Instant::now(), node.session.refusal());
