@@ -6,20 +6,23 @@ native as a whole must also have pandas' values. The one exception is "Dask diff
 and the tasks do not.
 
 A program is also flagged if its SQL grows faster than its expression, and with `--timing` if it is slow on the engine.
+One that hangs ends the run, which prints its seed and the stacks of all threads.
 """
 
 import argparse
 import contextlib
+import faulthandler
 import os
 import random
 import re
 import shutil
 import sys
 import tempfile
+import threading
 import time
 import warnings
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import groupby, takewhile
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -56,6 +59,8 @@ FLAGGED = ("WRONG", "SQL GROWS", "SLOW")
 OUTCOMES = [*FLAGGED, "Dask differs", "fell back", "native", "declined", "refused by Dask"]
 """In order of precedence: a program's outcome is the first of these among its observations."""
 SEEDS_PER_DATA_SET = 100
+PROGRAM_TIMEOUT_SECONDS = 300
+"""Most programs take about a second. Under pytest, its own timeout applies instead."""
 
 
 class Verdict(NamedTuple):
@@ -213,6 +218,23 @@ def load_sources(client: starling.Client, folder: Path, seed: int) -> Sources:
     return frames | more_frames, pandas_frames | more_pandas_frames
 
 
+@contextlib.contextmanager
+def time_limit(seed: int, seconds: float | None) -> Iterator[None]:
+    """Ends the process after `seconds`. A trial would catch an exception, and the cleanup after it might hang too."""
+
+    def abort() -> None:
+        print(f"seed {seed}: HANGS, no result after {seconds:g} s", file=sys.__stderr__, flush=True)
+        faulthandler.dump_traceback(sys.__stderr__)
+        os._exit(1)
+
+    timer = threading.Timer(seconds, abort)
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+
+
 def run_seed(
     client: starling.Client, folder: Path, seed: int, sources: Sources, pattern: str, is_timed: bool
 ) -> list[str]:
@@ -240,7 +262,12 @@ def run_seed(
 
 
 def run(
-    client: starling.Client, folder: Path, seeds: Iterable[int], pattern: str = "", is_timed: bool = False
+    client: starling.Client,
+    folder: Path,
+    seeds: Iterable[int],
+    pattern: str = "",
+    is_timed: bool = False,
+    timeout: float | None = None,
 ) -> Counter[str]:
     """Counts the `OUTCOMES`, and also the kinds of wrong results. "native" means that the engine ran, and was right."""
     counts: Counter[str] = Counter()
@@ -250,7 +277,8 @@ def run(
             (data := folder / str(number)).mkdir()
             sources = load_sources(client, data, number)
             for seed in batch:
-                counts.update(run_seed(client, data, seed, sources, pattern, is_timed))
+                with time_limit(seed, timeout):
+                    counts.update(run_seed(client, data, seed, sources, pattern, is_timed))
             shutil.rmtree(data)
     return counts
 
@@ -269,7 +297,7 @@ def main() -> bool:
     # For the workers.
     os.environ["PYTHONWARNINGS"] = "ignore"
     with starling.Client(n_workers=2, threads_per_worker=1) as client, tempfile.TemporaryDirectory() as folder:
-        found = run(client, Path(folder), seeds, arguments.matching, arguments.timing)
+        found = run(client, Path(folder), seeds, arguments.matching, arguments.timing, PROGRAM_TIMEOUT_SECONDS)
     print(dict(sorted(found.items())))
     print(
         f"{found['programs']} programs from seed {arguments.seed} on, with {outcomes['native']} computations on the "

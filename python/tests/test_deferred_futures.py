@@ -98,6 +98,17 @@ def test_functions_keep_the_values_that_their_variables_had_at_the_call(client, 
     assert engine.finished_plans
 
 
+def test_dask_may_wait_for_the_futures_inside_a_cached_property(client, sales, engine):
+    def start_once_the_program_waits():
+        until(lambda: threading.main_thread().ident in client._session._awaited)
+        engine.start.set()
+
+    by_price = sales.groupby("item").price.sum(split_out=3).persist().reset_index().set_index("price")
+    threading.Thread(target=start_once_the_program_waits).start()
+    divisions = by_price.divisions
+    assert (divisions[0], divisions[-1], engine.finished_plans) == (TOTALS.min(), TOTALS.max(), 1)
+
+
 def test_cancel_reaches_dependents_and_can_be_retried(client, totals, engine):
     with dask.config.set({"starling.native": "require"}):
         future = client.compute(totals.map_partitions(lambda part: starling.Event("go").wait() and part, meta=TOTALS))

@@ -434,6 +434,11 @@ PATCHES: Final[dict[str, Patch]] = {
         "collections use Dask's own schedulers",
         applied_by="Future",
     ),
+    "property_locks": Patch(
+        "functools:cached_property",
+        "has no lock in Dask's expressions before Python 3.12, so that a thread can submit what another waits for",
+        applied_by="property_locks",
+    ),
     "import_finder": Patch("sys:meta_path", "applies patches when a package is imported", applied_by="import_hooks"),
     "stand_in": Patch(
         "sys:modules",

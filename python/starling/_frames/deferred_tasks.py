@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from starling._core import event_loop, task_context
 from starling._core.deferral import Deferral
 from starling._core.session import Task
+from starling._dask_compat.property_locks import remove_property_locks
 from starling.errors import ClusterLost, FutureCancelledError, StarlingError
 from starling.future import Future
 
@@ -48,6 +49,7 @@ def defer(
         session.deferrals.submit_now(tasks)
         return tasks
 
+    remove_property_locks()
     return session.deferrals.start(keys, run, is_optional)
 
 
