@@ -6,6 +6,8 @@ import dask
 import dask.dataframe as dd
 import numpy as np
 import pandas as pd
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 from frame_comparison import difference_in_any_order, strict_difference
 from frame_sources import edge_case_table
@@ -149,6 +151,26 @@ def test_groups_of_one_partition_are_sorted(native):
         found = dd.from_pandas(KEYS, 3).groupby(["t", "s"], dropna=False).agg({"n": "max"}).compute()
     expected = KEYS.groupby(["t", "s"], dropna=False).agg({"n": "max"})
     assert_frame_equal(found.reset_index(), expected.reset_index(), check_dtype=False)
+
+
+@pytest.mark.parametrize("sort", [None, False])
+def test_agg_by_keys_that_an_earlier_step_has_shuffled_has_the_partitions_of_tasks(tables, sort):
+    shops = tables["sales"].shop.unique().to_frame()
+    lazy = shops.groupby("shop", sort=sort).agg({"shop": "sum"}, split_out=3)
+    with mode("on"):
+        found = partitions(lazy)
+    with mode("off"):
+        assert strict_difference(found, partitions(lazy)) is None
+
+
+def test_groups_whose_keys_are_objects_in_meta_have_the_order_of_tasks(tmp_path):
+    for number, days in enumerate([[None, 19_000, 0], [0, None], [19_000], [None, 3]]):
+        pq.write_table(pa.table({"day": pa.array(days, pa.date32())}), tmp_path / f"part.{number}.parquet")
+    lazy = dd.read_parquet(tmp_path).day.unique().to_frame().groupby("day", dropna=False).size()
+    with mode("on"):
+        found = lazy.compute()
+    with mode("off"):
+        assert strict_difference(found, lazy.compute()) is None
 
 
 @pytest.mark.parametrize("native", ["on", "off"])

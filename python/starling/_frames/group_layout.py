@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Final
 
 from starling._dask_compat.expressions import default_split_out, is_decomposable
 from starling._frames.column import Column, Value, try_translate
-from starling._frames.decline import require, unsupported_layout
+from starling._frames.decline import Decline, require, unsupported_layout
 from starling._frames.dtypes import INT64
-from starling._frames.expressions import Expr, is_expr, operation_of, options_of
+from starling._frames.expressions import Expr, divisions_of, is_expr, operation_of, options_of, walk
 from starling._frames.frame import Frame, Shuffle, SortKey
 from starling._frames.partitioning import FIRST_PARTITION, hash_partition, merge_partitions
 from starling._frames.translator import DEPENDS_ON_SAMPLE, Translator
+
+SHUFFLES_AGAIN: Final = unsupported_layout("the partitions of agg, if an earlier grouping has shuffled by its keys")
 
 
 def group_layout(translate: Translator, expr: Expr, rows: Frame) -> Frame:
@@ -54,6 +57,35 @@ def may_shuffle(translate: Translator, expr: Expr, rows: Frame) -> bool:
     return not (expr.operand("sort") or _is_tree_reduction(expr, _split_out(translate, expr, rows.npartitions), rows))
 
 
+def uncertain_shuffles(expr: Expr) -> list[Expr]:
+    """For an `agg` whose input an earlier reduction has shuffled by its keys: the steps that say so. Otherwise empty.
+
+    Dask decides whether `agg` shuffles only after it has lowered these steps once, which may make them forget that.
+    """
+    if operation_of(expr) != "groupby.GroupbyAggregation":
+        return []
+    inputs = list(walk([expr.frame]))
+    if not any(map(_is_reduction, inputs)):
+        return []
+    if divisions_of(expr.frame) is None:
+        # Dask might need a computation to answer.
+        return inputs if expr.operand("split_out") is True or expr.operand("split_out") not in (None, 1) else []
+    if expr._lower().need_to_shuffle:
+        return []
+    steps, stack = dict[str, Expr](), [expr.frame]
+    while stack:
+        step = stack.pop()
+        if step._name not in steps and getattr(step, "unique_partition_mapping_columns_from_shuffle", None):
+            steps[step._name] = step
+            is_shuffled_join = operation_of(step) == "Merge" and min(step.left.npartitions, step.right.npartitions) > 1
+            stack += () if is_shuffled_join else step.dependencies()
+    return list(steps.values()) if any(map(_is_reduction, steps.values())) else []
+
+
+def _is_reduction(expr: Expr) -> bool:
+    return hasattr(type(expr), "need_to_shuffle")
+
+
 def _is_tree_reduction(expr: Expr, count: int, rows: Frame) -> bool:
     return count == 1 and (expr.operand("split_out") is not True or rows.npartitions == 1)
 
@@ -72,6 +104,8 @@ def _split_out(translate: Translator, expr: Expr, inputs: int) -> int:
 
 def _shuffle_buckets(expr: Expr, rows: Frame, count: int) -> tuple[Value, int]:
     """The bucket number of each group, and the number of buckets."""
+    if uncertain_shuffles(expr):
+        raise Decline(SHUFFLES_AGAIN)
     if not (expr._lower() if operation_of(expr) == "groupby.GroupbyAggregation" else expr).need_to_shuffle:
         return _input_partition(rows), rows.npartitions
     bucket_count = max(rows.npartitions // (expr.operand("split_every") or rows.npartitions), count)

@@ -23,6 +23,7 @@ from starling._frames.expressions import (
 )
 from starling._frames.file_inspection import FileInspector
 from starling._frames.fragment import Fragment, make_fragment
+from starling._frames.group_layout import SHUFFLES_AGAIN, uncertain_shuffles
 from starling._frames.join_writing import JoinWritePlan, plan_join_write
 from starling._frames.python_steps import Evaluation, Step, StepResults
 from starling._frames.rules.persisted import persisted_futures
@@ -237,7 +238,9 @@ class _Planner:
             self._request.costs.check_plan(plan.roots)
             for _ in range(_ROUNDS_MAX):
                 self._choose_fragments()
-                if not (self._reject_duplicated_work() or self._reject_sample_changes()):
+                if not (
+                    self._reject_duplicated_work() or self._reject_sample_changes() or self._reject_shuffle_changes()
+                ):
                     self._request.costs.check_scans(plan.fragments.values(), plan.translator)
                     return plan
             raise Decline("too many steps that Python and the engine would share")
@@ -328,6 +331,17 @@ class _Planner:
         if input_fragments and (change := plan.translator.find_change("seeded sample")):
             conflicts, reason = input_fragments, change
         self._rejected.update(dict.fromkeys(conflicts, reason))
+        plan.lacks_layout |= bool(conflicts)
+        return bool(conflicts)
+
+    def _reject_shuffle_changes(self) -> bool:
+        """Rejects fragments that would change whether Dask shuffles the groups of an `agg`."""
+        plan = self._plan
+        remainder = (expr for expr in walk(plan.roots, plan.fragments) if plan.fragments and expr._name in plan.reasons)
+        conflicts = [
+            step._name for expr in remainder for step in uncertain_shuffles(expr) if step._name in plan.fragments
+        ]
+        self._rejected.update(dict.fromkeys(conflicts, SHUFFLES_AGAIN.reason))
         plan.lacks_layout |= bool(conflicts)
         return bool(conflicts)
 

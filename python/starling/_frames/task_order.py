@@ -111,8 +111,11 @@ def _has_sortable_groups(expr: Expr) -> bool:
     """True if there is one row for each group, and the program has not asked for the order of appearance."""
     if not isinstance(expr, GroupByBase) or operation_of(expr) in ("groupby.Head", "groupby.Tail"):
         return False
-    if options_of(expr).get("sort", False) is False or not is_pandas(expr):
-        return False
+    return options_of(expr).get("sort", False) is not False and is_pandas(expr) and has_sortable_keys(expr)
+
+
+def has_sortable_keys(expr: Expr) -> bool:
+    """Tasks know only the `meta` of a grouping, which may have objects for keys that the engine supports."""
     index = expr._meta.index
     levels = len(expr.by) + (operation_of(expr) == "groupby.ValueCounts")
     return index.nlevels == levels and all(kind_of(it) or has_unknown_categories(it) for it in index_dtypes(index))

@@ -26,6 +26,7 @@ from starling._frames.frame import Frame, SortKey
 from starling._frames.group_layout import group_layout, may_shuffle
 from starling._frames.grouping import group_rows, with_group_keys
 from starling._frames.partitioning import position
+from starling._frames.task_order import has_sortable_keys
 from starling._frames.translator import Translator, lookup, rule
 
 GROUPINGS: Final = tuple(
@@ -69,6 +70,8 @@ def _group_by(translate: Translator, expr: Expr) -> Frame:
     order = (*([groups.partition] if groups.partition and not options.get("sort") else []), *groups.index)
     if options.get("sort") is False:
         order = (UnsupportedColumn("the order of groups with sort=False", has_no_fallback=True),)
+    elif not has_sortable_keys(expr):
+        order = (unsupported_layout("the order of groups whose keys are objects in Dask's meta"),)
     groups = replace(groups, order=tuple(map(SortKey, order)))
     for number, (name, column) in enumerate(aggregations):
         if name == "sum" and isinstance(column, Column) and may_widen_sum(column.dtype):
