@@ -19,9 +19,6 @@ def _native():
 def pytest_collection_modifyitems(items):
     for item in items:
         item.add_marker(pytest.mark.filterwarnings("ignore::starling.errors.NativeWarning"))
-        if item.name == "test_filter_merge":
-            reason = "expects the labels of Dask's optimizer, and not those of pandas"
-            item.add_marker(pytest.mark.xfail(reason=reason, strict=True))
 
 
 def pytest_sessionfinish(session):

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import threading
 import uuid
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
@@ -26,6 +27,9 @@ from starling._dask_compat.expressions_known import installed_class
 from starling._dask_compat.parquet_reads import fsspec_parts, fsspec_reader, read_tables
 
 _TASKS: Final = {"shuffle_method": "tasks"}
+_ties_lock: Final = threading.Lock()
+_ties_users: Final[list[Any]] = []
+"""The key in Dask's cache of divisions, once for each probe that needs it. Probes nest, and run on several threads."""
 
 
 class Probe(NamedTuple):
@@ -150,8 +154,16 @@ def _ties() -> Iterator[Any]:
     keys = [np.nan if row == 13 else float(row * 2 % 3) for row in range(22)]
     table = dd.from_pandas(pd.DataFrame({"key": keys, "row": np.arange(22, dtype="int64")}), npartitions=2)
     entry = (table["key"].expr._name, 2, True, 128e6, 1.0)
-    divisions_cache[entry] = ([0.0, 3.0, 3.0], [0.0, 0.0], [2.0, 2.0], False)
-    yield table
+    with _ties_lock:
+        _ties_users.append(entry)
+        divisions_cache[entry] = ([0.0, 3.0, 3.0], [0.0, 0.0], [2.0, 2.0], False)
+    try:
+        yield table
+    finally:
+        with _ties_lock:
+            _ties_users.remove(entry)
+            if entry not in _ties_users:
+                divisions_cache.pop(entry, None)
 
 
 @contextlib.contextmanager
