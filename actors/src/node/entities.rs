@@ -144,7 +144,9 @@ async fn connect_to_leader(mesh: Mesh, leaders: Leaders) -> Result<Connection, C
             return Err(ConnectError::Unsupported(error.to_string()));
         }
         Err(error) => format!("no leader answers: {error}"),
-        Ok(None) => "the cluster has no leader: it needs a node of the role `auto` or `scheduler`".to_owned(),
+        Ok(None) => {
+            "no leader answers: this node is cut off from it, or no node has the role `auto` or `scheduler`".to_owned()
+        }
     };
     let diagnosis = timeout(DIAGNOSIS_TIMEOUT, no_leader_reason(&mesh)).await.ok().flatten();
     Err(ConnectError::Unavailable(diagnosis.unwrap_or(problem)))

@@ -32,7 +32,7 @@ use crate::topics::FILTER_BYTES;
 use crate::wire::{self, FromCoordinator, Join, ToCoordinator};
 
 /// The time after which a [lease](crate::session::LEASE) has ended even by a slow clock. A new coordinator waits this
-/// long for the leases of its predecessor, and collects the nodes' claims meanwhile.
+/// long for the leases of its predecessor. The nodes join meanwhile.
 const LEASE_EXPIRY: Duration = Duration::from_millis(900);
 /// The interval at which leases are checked.
 const TICK: Duration = Duration::from_millis(100);

@@ -25,8 +25,6 @@ pub(super) struct Placement {
     types: BTreeMap<String, Vec<Option<Owner>>>,
     /// The types whose routes have changed since the last [`Placement::rebalance`].
     changed: BTreeSet<String>,
-    /// True until the first routes are published.
-    is_recovering: bool,
 }
 
 struct HostInfo {
@@ -51,7 +49,6 @@ impl Placement {
             hosts: BTreeMap::new(),
             types: BTreeMap::new(),
             changed: BTreeSet::new(),
-            is_recovering: true,
         }
     }
 
@@ -64,20 +61,13 @@ impl Placement {
         self.types.len() + join.types.iter().filter(|(name, _)| !self.types.contains_key(name)).count()
     }
 
-    /// Adds a node with a new session. It keeps only the volatile shards that it claims, and that no other node has.
+    /// Adds a node with a new session. It keeps only the volatile shards that it claims and still owns. A claim of an
+    /// earlier term does not count, since another node may have owned the shard meanwhile.
     pub(super) fn join(&mut self, node: NodeId, join: Join) {
         let claimed: BTreeSet<Epoch> = join.claims.iter().map(|claim| claim.epoch).collect();
         self.free(node, |owner| !claimed.contains(&owner.epoch) || owner.version > 0);
         for (name, _) in &join.types {
             self.types.entry(name.clone()).or_insert_with(|| vec![None; SHARDS]);
-        }
-        for claim in join.claims.iter().filter(|claim| claim.epoch.term < self.version.term) {
-            let Some((name, 0)) = join.types.get(claim.type_index as usize) else { continue };
-            let Some(owners) = self.types.get_mut(name) else { continue };
-            let owner = &mut owners[usize::from(claim.shard)];
-            if self.is_recovering && owner.is_none_or(|owner| owner.epoch < claim.epoch) {
-                *owner = Some(Owner { node, epoch: claim.epoch, version: 0, is_draining: false });
-            }
         }
         self.hosts.insert(node, HostInfo { types: join.types, is_connected: true, is_leaving: false });
     }
@@ -128,7 +118,6 @@ impl Placement {
 
     /// Assigns free shards, starts the next moves, and returns the routes that have changed.
     pub(super) fn rebalance(&mut self) -> Vec<TypeRoutes> {
-        self.is_recovering = false;
         for (name, owners) in &mut self.types {
             let before = owners.clone();
             rebalance_type(name, owners, &self.hosts, &mut self.version);
@@ -263,14 +252,14 @@ mod tests {
     }
 
     #[test]
-    fn a_new_session_ends_durable_epochs_and_keeps_volatile_ones() {
+    fn a_new_session_ends_durable_epochs_and_keeps_volatile_ones_within_a_term() {
         for (version, is_kept) in [(1, false), (0, true)] {
             let mut placement = Placement::new(1);
             placement.join(node(1), join(version, Vec::new()));
             settle(&mut placement);
             let claims: Vec<Fence> = fences(&placement, |_| true).into_iter().map(|(_, fence)| fence).collect();
             placement.disconnect(node(1));
-            for mut placement in [placement, Placement::new(2)] {
+            for (mut placement, is_kept) in [(placement, is_kept), (Placement::new(2), false)] {
                 placement.join(node(1), join(version, claims.clone()));
                 settle(&mut placement);
                 assert!(claims.iter().all(|claim| placement.is_owner(node(1), "cart", *claim) == is_kept));

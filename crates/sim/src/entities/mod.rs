@@ -19,12 +19,14 @@ pub type EntityReport = BTreeMap<&'static str, u64>;
 
 /// Runs one seed to completion. An error describes the violated property. Without fencing, former owners may write.
 pub fn run_seed(seed: u64, is_fencing: bool, trace: Option<fn(&str)>) -> Result<EntityReport, String> {
-    crate::election::run_on_paused_clock(run::run(seed, is_fencing, trace))
+    crate::election::run_on_paused_clock(run::run(seed, run::Scenario::Random, is_fencing, trace))
 }
 
 #[cfg(test)]
 mod tests {
+    use super::run::{Scenario, run};
     use super::{EntityReport, run_seed};
+    use crate::election::run_on_paused_clock;
 
     #[test]
     fn acknowledged_changes_are_applied_once_and_no_read_goes_back() {
@@ -43,7 +45,10 @@ mod tests {
 
     #[test]
     fn the_checks_fail_without_fencing() {
-        let violation = (4..40).find_map(|seed| run_seed(seed, false, None).err()).expect("no seed has failed");
+        let outcome = |seed, is_fencing| run_on_paused_clock(run(seed, Scenario::DelayedCommit, is_fencing, None));
+        let failed = (0..50).find_map(|seed| Some((seed, outcome(seed, false).err()?)));
+        let (seed, violation) = failed.expect("no seed has failed");
         assert!(violation.starts_with("journal "), "{violation}");
+        outcome(seed, true).unwrap();
     }
 }

@@ -28,11 +28,25 @@ struct EntityRun {
     trace: Option<fn(&str)>,
 }
 
-pub(super) async fn run(seed: u64, is_fencing: bool, trace: Option<fn(&str)>) -> Result<EntityReport, String> {
+/// The faults of a run.
+#[derive(Clone, Copy)]
+pub(super) enum Scenario {
+    Random,
+    /// A host is cut off until others have changed its entities, and then its last batch reaches the leader.
+    #[cfg(test)]
+    DelayedCommit,
+}
+
+pub(super) async fn run(
+    seed: u64,
+    scenario: Scenario,
+    is_fencing: bool,
+    trace: Option<fn(&str)>,
+) -> Result<EntityReport, String> {
     let mut rng = Rng::new(seed);
     let cluster = EntityCluster::new(&mut rng, is_fencing);
     let mut run = EntityRun { rng, cluster, history: Arc::default(), started_at: Instant::now(), trace };
-    let outcome = run.run_phases().await;
+    let outcome = run.run_phases(scenario).await;
     for number in 0..run.cluster.nodes.len() {
         run.cluster.crash(number).await;
         run.cluster.connections.reset(run.cluster.nodes[number].id);
@@ -42,14 +56,13 @@ pub(super) async fn run(seed: u64, is_fencing: bool, trace: Option<fn(&str)>) ->
 }
 
 impl EntityRun {
-    async fn run_phases(&mut self) -> Result<(), String> {
+    async fn run_phases(&mut self, scenario: Scenario) -> Result<(), String> {
         self.history.lock().is_open = true;
         self.bootstrap().await?;
-        while self.started_at.elapsed() < FAULT_PHASE {
-            let pause_ms = self.rng.between(100, 4_000);
-            self.advance(Duration::from_millis(pause_ms)).await?;
-            self.fault().await?;
-            self.cluster.notify_membership();
+        match scenario {
+            Scenario::Random => self.random_faults().await?,
+            #[cfg(test)]
+            Scenario::DelayedCommit => self.delay_commits().await?,
         }
         self.history.lock().is_open = false;
         self.cluster.net.disable_faults();
@@ -66,6 +79,28 @@ impl EntityRun {
             self.history.lock().check_final(key, journal.map_err(|error| format!("without faults: {error}"))?);
         }
         self.advance(Duration::ZERO).await
+    }
+
+    async fn random_faults(&mut self) -> Result<(), String> {
+        while self.started_at.elapsed() < FAULT_PHASE {
+            let pause_ms = self.rng.between(100, 4_000);
+            self.advance(Duration::from_millis(pause_ms)).await?;
+            self.fault().await?;
+            self.cluster.notify_membership();
+        }
+        Ok(())
+    }
+
+    #[cfg(test)]
+    async fn delay_commits(&mut self) -> Result<(), String> {
+        self.advance(Duration::from_secs(4)).await?;
+        for number in (0..self.cluster.nodes.len()).filter(|number| !self.cluster.nodes[*number].may_vote) {
+            self.cluster.isolate(number, || true);
+        }
+        self.advance(Duration::from_secs(6)).await?;
+        // Later changes would overwrite the delayed ones.
+        self.history.lock().is_open = false;
+        self.advance(Duration::from_secs(3)).await
     }
 
     async fn bootstrap(&mut self) -> Result<(), String> {
