@@ -4,4 +4,4 @@
 
 #![allow(warnings, clippy::all, reason = "a released program cannot change, and may use what is deprecated")]
 
-include!(concat!(env!("OUT_DIR"), "/program.rs"));
+include!(concat!(env!("OUT_DIR"), "/77dde4c.rs"));

@@ -12,8 +12,9 @@ import pytest
 from sandbox import NODE, RELEASES, Sandbox
 
 RUST_PROGRAM = Path(os.environ["STARLING_RELEASED_PROGRAM"]).absolute()
-RECORDED_EVENTS = {"77dde4c": 159, "1affdf4": 2698, "c9d0f61": 912}
-PYTHON_RELEASES = ["1affdf4", "c9d0f61"]
+ENTITIES_PROGRAM = RUST_PROGRAM.with_name("released-entities")
+RECORDED_EVENTS = {"77dde4c": 159, "1affdf4": 2698, "c9d0f61": 912, "03682169": 1343}
+PYTHON_RELEASES = ["1affdf4", "c9d0f61", "03682169"]
 """The oldest comes first. A release's program ran after those of all earlier releases, on the same cluster."""
 
 
@@ -30,6 +31,15 @@ def start_python_cluster(sandbox: Sandbox, stored: Path | None) -> str:
     return address
 
 
+def start_voters(sandbox: Sandbox) -> str:
+    """Starts the nodes a, b and c, on data directories of these names."""
+    join: list[str] = []
+    for name in "abc":
+        options = ["--role", "auto", "--no-dashboard", "--threads", "1", "--data-dir", name, *join]
+        join += ["--join", sandbox.start(name, ENTITIES_PROGRAM, *options)]
+    return join[1]
+
+
 def test_the_rust_program_runs(sandbox: Sandbox) -> None:
     address = start_rust_cluster(sandbox, None)
     assert sandbox.run(RUST_PROGRAM, "write", address) == "written\n"
@@ -39,6 +49,17 @@ def test_the_rust_program_runs(sandbox: Sandbox) -> None:
 def test_what_the_rust_program_stored_opens(sandbox: Sandbox) -> None:
     address = start_rust_cluster(sandbox, RELEASES / "77dde4c/data")
     assert sandbox.run(RUST_PROGRAM, "check", address) == "all is there\n"
+
+
+def test_the_program_with_entities_runs(sandbox: Sandbox) -> None:
+    address = start_voters(sandbox)
+    assert sandbox.run(ENTITIES_PROGRAM, "write", address) == "written\n"
+    assert sandbox.run(ENTITIES_PROGRAM, "check", address) == "all is there\n"
+
+
+def test_stored_entities_reminders_and_snapshots_open(sandbox: Sandbox) -> None:
+    sandbox.run("tar", "--extract", "--file", RELEASES / "03682169/entities-data.tar.xz")
+    assert sandbox.run(ENTITIES_PROGRAM, "check", start_voters(sandbox)) == "all is there\n"
 
 
 def test_the_python_programs_run(sandbox: Sandbox) -> None:
@@ -53,7 +74,7 @@ def test_what_the_python_programs_stored_opens(sandbox: Sandbox, release: str) -
     address = start_python_cluster(sandbox, RELEASES / release / "python-data")
     for earlier in PYTHON_RELEASES[: PYTHON_RELEASES.index(release) + 1]:
         sandbox.run(sys.executable, RELEASES / earlier / "program.py", "check", address)
-    if release == "c9d0f61" and sys.version_info[:2] != (3, 11):
+    if release != "1affdf4" and sys.version_info[:2] != (3, 11):
         pytest.skip("stored-pickles: only Python 3.11 can compute the stored data set again; all else has opened")
 
 

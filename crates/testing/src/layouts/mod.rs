@@ -14,6 +14,9 @@ pub use self::tracer::layout_of;
 /// The environment variable with which [`assert_layouts`] writes the golden file.
 const UPDATE_VARIABLE: &str = "STARLING_UPDATE_LAYOUTS";
 
+/// The protocol of the latest release. Its layouts are frozen, even while it is the current protocol.
+const RELEASED_PROTOCOL: u32 = 11;
+
 /// Compares lines from [`layout_of`] with `golden/{name}.txt`. `protocol` is the current protocol version.
 ///
 /// # Panics
@@ -30,16 +33,22 @@ pub fn assert_layouts(name: &str, protocol: u32, layouts: impl IntoIterator<Item
             missing.join("\n")
         )
     });
-    if std::env::var_os(UPDATE_VARIABLE).is_some() {
-        return std::fs::write(&path, updated).expect("the golden file can be written");
-    }
     let (before, after): (BTreeSet<_>, BTreeSet<_>) = (text.lines().collect(), updated.lines().collect());
     let diff_line = |line: &&str| format!("{} {line}\n", if before.contains(line) { '-' } else { '+' });
     let changes: String = before.symmetric_difference(&after).map(diff_line).collect();
     assert!(
+        changes.is_empty() || protocol > RELEASED_PROTOCOL,
+        "messages have changed, but protocol {protocol} is released. Raise PROTOCOL_VERSION, or edit {} if only names \
+         have changed:\n{changes}",
+        path.display()
+    );
+    if std::env::var_os(UPDATE_VARIABLE).is_some() {
+        return std::fs::write(&path, &updated).expect("the golden file can be written");
+    }
+    assert!(
         changes.is_empty(),
-        "messages have changed. Raise PROTOCOL_VERSION if protocol {protocol} is released, send what is new only \
-         where `Link::protocol` allows it, and run `{UPDATE_VARIABLE}=1 ./test --no-doc keep_their_layouts`:\n{changes}"
+        "messages have changed. Send what is new only where `Link::protocol` allows it, and run \
+         `{UPDATE_VARIABLE}=1 ./test --no-doc keep_their_layouts`:\n{changes}"
     );
 }
 
@@ -86,6 +95,12 @@ mod tests {
         }
         let updated = update(GOLDEN, &layout_of::<Message<'_>>(), 2);
         assert_eq!(updated, Ok(format!("{GOLDEN}2 Message 02 Greet(str)\n")));
+    }
+
+    #[test]
+    #[should_panic(expected = "is released")]
+    fn a_released_protocol_gets_no_new_layout() {
+        assert_layouts("absent", RELEASED_PROTOCOL, [layout_of::<Load>()]);
     }
 
     #[test]
