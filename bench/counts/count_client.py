@@ -1,10 +1,11 @@
 """The process that computes one workload twice on a new cluster, in the folder that `count_guard.py` has prepared.
 
-Its argument is the workload's name, or `data` to write the input files. It writes its counts to `result.json`.
+Its argument is the workload's name, or `data` to prepare the files. It writes its counts to `result.json`.
 """
 
 from __future__ import annotations
 
+import compileall
 import json
 import os
 import sys
@@ -80,6 +81,14 @@ def shrink_timeseries() -> None:
     dask.datasets.timeseries = lambda **options: timeseries(**options | {"freq": "10min"})
 
 
+def compile_sources() -> None:
+    """Ensures that every import finds a .pyc file that was compiled under another path. Otherwise it varies which
+    strings a function shares with its module, and with that the size of its pickle."""
+    for folder in ("python/starling", "bench/src/python/workloads"):
+        if not compileall.compile_dir(Path(folder).resolve(), quiet=1):
+            sys.exit(f"error: cannot compile {folder}")
+
+
 def main(name: str) -> None:
     # Plans depend on the number of cores. The cluster inherits this.
     os.sched_setaffinity(0, [max(os.sched_getaffinity(0))])
@@ -88,6 +97,7 @@ def main(name: str) -> None:
         from workloads.data import make_data
 
         make_data(data, DATA_SIZE)
+        compile_sources()
     else:
         reached: set[str] = set()
         counts = count_workload(name, data, reached)
