@@ -229,18 +229,24 @@ async fn requests_to_a_lost_scheduler_fail_instead_of_hanging() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_scheduler_accepts_the_remaining_tasks_as_capacity_frees_up() {
-    const TASKS: i64 = 9_000;
-    let options = LocalOptions { nthreads: 1, tasks_max: 3_000, ..LocalOptions::new(2) };
+    const BATCH: i64 = 100;
+    let options = LocalOptions { nthreads: 2, tasks_max: 150, ..LocalOptions::new(1) };
     let cluster = Cluster::local_with(options).await.unwrap();
-    // Three times as many tasks as the scheduler accepts at a time. Each is released once its result is seen.
-    let futures = cluster.map((0..TASKS).map(|x| tasks::slow::task(1_u64, x)));
-    // By now all tasks are sent. The first 3000 take more than a second, and until then the last one waits.
-    let last = futures.last().unwrap();
-    assert_eq!(cluster.explain(last).await.unwrap().why, Why::Kept { tasks_max: 3_000 });
-    assert!(matches!(cluster.explain(&futures[0]).await.unwrap().why, Why::Processing { .. } | Why::Memory { .. }));
-    let mut sum = 0;
-    for future in futures {
-        sum += with_timeout(future.result()).await.unwrap();
+    // An idle scheduler waives its limit, so one task runs until the end.
+    let folder = tempfile::tempdir().unwrap();
+    let gate = folder.path().join("gate");
+    let blocker = cluster.submit(tasks::touch_and_wait::task(folder.path().join("begun"), gate.clone()));
+    let mut futures = Vec::new();
+    for batch in 0..3 {
+        futures.extend(cluster.map((0..BATCH).map(|x| tasks::add::task(x, batch * BATCH))));
+        // The request also ends the submission, so that the batches are admitted one by one.
+        let why = with_timeout(cluster.explain(futures.last().unwrap())).await.unwrap().why;
+        assert_eq!(why == Why::Kept { tasks_max: 150 }, batch > 0, "{why:?}");
     }
-    assert_eq!(sum, (0..TASKS).sum::<i64>());
+    // Each task is released once its result is seen.
+    for (expected, future) in (0..).zip(futures) {
+        assert_eq!(with_timeout(future.result()).await.unwrap(), expected);
+    }
+    std::fs::write(gate, "").unwrap();
+    with_timeout(blocker.result()).await.unwrap();
 }
