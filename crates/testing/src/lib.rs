@@ -5,7 +5,9 @@
 pub mod fuzzing;
 pub mod layouts;
 mod ports;
+mod scripts;
 mod skips;
 
 pub use ports::reserve_port;
+pub use scripts::ci_script;
 pub use skips::skip;

@@ -31,9 +31,10 @@ async fn the_report_is_exact_for_every_block_size_and_number_of_workers() -> Res
     for KnownPosts { path, expected } in known_posts() {
         let nbytes = fs::metadata(&path)?.len();
         let mut facts = None;
-        for workers in 1..=3 {
+        for (workers, small_block_bytes) in [(1, 1 << 16), (2, 4099), (3, 1 << 10)] {
             let cluster = Cluster::local(workers).await?;
-            for block_bytes in [1 << 10, 4099, 1 << 16, 1_000_003, nbytes, 1 << 30] {
+            // Small blocks take most of the time, so each cluster gets another size of them.
+            for block_bytes in [small_block_bytes, 1_000_003, nbytes, 1 << 30] {
                 let options = ReportOptions { block_bytes, ..ReportOptions::new(&path) };
                 let report = report(&cluster, &options).await?;
                 let describe_case = || format!("{path}, {workers} workers, blocks of {block_bytes}");

@@ -1,10 +1,8 @@
 //! Differential tests against a NumPy subprocess: random expressions, and files that each side writes for the other.
 //!
-//! The Python environment is in the target directory, and is created once. Without Python or a network these tests are
-//! skipped.
+//! `.ci/venv` provides the Python environment. Without Python or a network these tests are skipped.
 
 use std::cell::RefCell;
-use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -19,7 +17,7 @@ use serde_json::json;
 use starling_actors::Cluster;
 use starling_arrays::{AnyArray, ArrayError, Chunk, DType, Element};
 use starling_kernels::with_element;
-use starling_testing::skip;
+use starling_testing::{ci_script, skip};
 use tokio::runtime::Runtime;
 
 use crate::comparison::{Tolerance, difference};
@@ -40,21 +38,10 @@ pub(crate) fn python() -> Option<PathBuf> {
 }
 
 fn environment() -> io::Result<PathBuf> {
-    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("numpy");
-    fs::create_dir_all(&directory)?;
-    // Another test may create the environment at the same time.
-    let lock = File::create(directory.join("lock"))?;
-    lock.lock()?;
-    let (venv, marker, requirements) = (directory.join("venv"), directory.join("installed"), PACKAGES.join(" "));
-    let python = venv.join("bin/python");
-    if python.exists() && fs::read_to_string(&marker).is_ok_and(|installed| installed == requirements) {
-        return Ok(python);
-    }
-    run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&venv))?;
-    let install = "-m pip install --quiet --no-cache-dir --disable-pip-version-check --retries 1 --only-binary :all:";
-    run(Command::new(&python).args(install.split(' ')).args(PACKAGES))?;
-    fs::write(marker, requirements)?;
-    Ok(python)
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("python-numpy");
+    let options = ["--no-cache-dir", "--retries=1", "--only-binary=:all:"];
+    run(ci_script("venv").arg(&directory).args(options).args(PACKAGES))?;
+    Ok(directory.join("bin/python"))
 }
 
 /// Runs a command to completion. The error has the last line that it printed.
