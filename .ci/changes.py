@@ -1,4 +1,9 @@
-"""Decides whether a change has touched the paths of a slow step."""
+"""Decides which of the rotating steps a change runs: those whose turn it is, and those that it touches.
+
+A clone on a new machine has no record of earlier runs, so the turn follows from the history alone. CI runs between two
+landings, which leaves a pause between their commits, and each such pause begins a turn. A change runs the turns of all
+its commits, so a pause within it cannot make the rotation miss one.
+"""
 
 from __future__ import annotations
 
@@ -6,9 +11,15 @@ import contextlib
 import os
 import subprocess
 from collections.abc import Sequence
+from itertools import pairwise
 from pathlib import Path
+from typing import Any
 
-RECENT_SECONDS = 6 * 3600
+from steps import TURNS, Step
+
+PAUSE_SECONDS = 30 * 60
+"""At most the time from the last commit of a landing to the first commit of the next one."""
+RECENT_SECONDS = 3 * 3600
 
 
 def git(*arguments: str) -> str | None:
@@ -17,40 +28,73 @@ def git(*arguments: str) -> str | None:
     return result.stdout.strip() if result.returncode == 0 else None
 
 
-def find_base() -> str | None:
-    """The commit before the change, or None if the clone has none.
+def due_steps(rotating: Sequence[Step], base: str | None) -> dict[Step, str]:
+    """The steps that the change since `base` has to run, each with the reason."""
+    if base is None:
+        return dict.fromkeys(rotating, "this clone lacks the history")
+    turns, commands = turns_since(base), commands_at(base)
+    due = {}
+    for step in rotating:
+        if step.turn in turns:
+            due[step] = f"it is turn {step.turn}"
+        elif have_changed(step.paths, base):
+            due[step] = f"its paths have changed since {base}"
+        elif step.command != commands.get(step.name):
+            due[step] = f"its command has changed since {base}"
+    return due
 
-    In order of preference: STARLING_CI_BASE, the last commit that passed with this cache, the merge base with
-    `origin/main`, or the newest commit that is at least six hours older than HEAD.
+
+def turns_since(base: str) -> set[int]:
+    """The turns of HEAD and of the other commits after `base`."""
+    first, last = count_pauses(base) + 1, count_pauses("HEAD")
+    return {TURNS[count % len(TURNS)] for count in (*range(first, last), last)}
+
+
+def count_pauses(commit: str) -> int:
+    times = map(int, (git("log", "--first-parent", "--format=%ct", commit) or "").split())
+    return sum(later - earlier >= PAUSE_SECONDS for later, earlier in pairwise(times))
+
+
+def have_changed(paths: Sequence[str], base: str) -> bool:
+    """True if the working tree differs from the base in these paths, other than in Markdown."""
+    pathspec = ["--", *paths, ":!*.md"]
+    return git("diff", "--name-only", base, *pathspec) != "" or git("status", "--porcelain", *pathspec) != ""
+
+
+def commands_at(commit: str) -> dict[str, str]:
+    module: dict[str, Any] = {}
+    exec(git("show", f"{commit}:.ci/steps.py") or "", module)
+    return {step.name: step.command for step in module.get("ROTATING", ())}
+
+
+def find_base(cache: Path | None) -> str | None:
+    """The commit before the change, or None if the clone has none or is shallow.
+
+    In order of preference: STARLING_CI_BASE, the one that `record_base` has left in the cache, the merge base with
+    `origin/main`, or the newest commit that is at least three hours older than HEAD.
     """
-    base = os.environ.get("STARLING_CI_BASE") or last_passed()
+    if git("rev-parse", "--is-shallow-repository") != "false":
+        return None
+    base = os.environ.get("STARLING_CI_BASE") or recorded_base(cache)
     if base is None and (base := git("merge-base", "HEAD", "origin/main")) in (None, git("rev-parse", "HEAD")):
         head_time = int(git("log", "-1", "--format=%ct") or 0)
         base = git("rev-list", "-1", "--first-parent", f"--before=@{head_time - RECENT_SECONDS}", "HEAD")
     return git("rev-parse", "--short", "--verify", f"{base}^{{commit}}") if base else None
 
 
-def record_path() -> Path | None:
-    cache = os.environ.get("STARLING_CACHE")
-    return Path(cache) / "last-passed" if cache and cache != "off" else None
+def recorded_base(cache: Path | None) -> str | None:
+    with contextlib.suppress(OSError, ValueError):
+        return git("merge-base", "HEAD", (cache / "last-passed").read_text()) if cache else None
+    return None
 
 
-def last_passed() -> str | None:
-    path = record_path()
-    commit = path.read_text() if path and path.exists() else None
-    return commit if commit and git("cat-file", "-e", commit) is not None else None
-
-
-def record_pass() -> None:
-    """Makes HEAD the next base, unless the working tree differs from it."""
-    if (path := record_path()) and git("status", "--porcelain") == "":
+def record_base(cache: Path | None, commit: str | None) -> None:
+    """Makes this commit the base of the next run."""
+    if cache and commit:
         with contextlib.suppress(OSError):
-            path.write_text(git("rev-parse", "HEAD") or "")
+            (cache / "last-passed").write_text(commit)
 
 
-def have_changed(paths: Sequence[str], base: str | None) -> bool:
-    """True if the working tree differs from the base in these paths or in the steps, or if that is unknown."""
-    if not paths or base is None:
-        return bool(paths)
-    paths = [*paths, ".ci/steps.py"]
-    return git("diff", "--name-only", base, "--", *paths) != "" or git("status", "--porcelain", "--", *paths) != ""
+def clean_head() -> str | None:
+    """HEAD, unless the working tree differs from it."""
+    return git("rev-parse", "HEAD") if git("status", "--porcelain") == "" else None

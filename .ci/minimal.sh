@@ -1,4 +1,4 @@
-# Shared by ./demo and ./test: checks the required tools, and builds the minimal program.
+# Shared by ./demo, ./build and ./test: checks the required tools, selects packages, and builds the minimal program.
 # Source it from the repository root. It uses only bash 3.2 and POSIX tools, for macOS.
 # shellcheck shell=bash
 
@@ -58,6 +58,10 @@ base_packages=(
     starling-quorum starling-remote starling-runtime starling-testing
 )
 base_selection=("${base_packages[@]/#/--package=}")
+
+# All crates, with all features. The simulation runs the core for hundreds of clusters, so that is optimized a little.
+full_selection=(--workspace --config profile.dev.package.starling-core.opt-level=1)
+full_selection+=(--features "starling-examples/array starling-collections/formats starling-collections/lake")
 
 # Builds target/quick/starling-minimal. Selecting its test enables the dependency features that the base crates' tests
 # need, so ./test does not recompile any dependency.

@@ -33,20 +33,32 @@ class Skip(NamedTuple):
     reason: str
 
 
+class Timing(NamedTuple):
+    """Seconds."""
+
+    wall: float
+    cpu: float
+    """Without processes that outlive their parents."""
+
+
 class Outcome(NamedTuple):
     step: Step
     has_failed: bool
-    seconds: float
+    timing: Timing
     counts: Counter[str]
     skips: list[Skip]
+    notices: list[str]
+    """The lines of its output that begin with `notice: `."""
+
+    @property
+    def verdict(self) -> str:
+        return "FAILED" if self.has_failed else "skipped" if set(self.counts) == {"skipped"} else "passed"
 
     def __str__(self) -> str:
-        verdict = "FAILED" if self.has_failed else "skipped" if set(self.counts) == {"skipped"} else "passed"
-        counts = f" ({format_counts(self.counts)})" if self.counts else ""
-        return f"{verdict} after {self.seconds:.0f} s{counts}"
+        return f"{self.verdict} ({format_counts(self.counts)})" if self.counts else self.verdict
 
 
-def read_outcome(step: Step, status: int, seconds: float, log: str, records: str) -> Outcome:
+def read_outcome(step: Step, status: int, timing: Timing, log: str, records: str) -> Outcome:
     """Builds the outcome of a finished step from its exit code, output and skip records."""
     skips = [Skip(*line.split("\t", 2)) for line in dict.fromkeys(records.split("\n")) if line]
     log = re.sub(r"\x1b\[[\d;]*m", "", log)
@@ -64,7 +76,7 @@ def read_outcome(step: Step, status: int, seconds: float, log: str, records: str
         # Rust's runners count a test that returns early as passed.
         counts["passed"] -= len({skip.where for skip in skips if ".py" not in skip.where})
     has_failed = status != 0 and not (status == SKIPPED_STATUS and skips)
-    return Outcome(step, has_failed, seconds, +counts, skips)
+    return Outcome(step, has_failed, timing, +counts, skips, re.findall(r"^notice: (.*)", log, re.MULTILINE))
 
 
 def format_counts(counts: Counter[str]) -> str:
@@ -76,9 +88,23 @@ def allowed_needs() -> set[str]:
     return {line.split()[0] for line in lines if line.strip() and not line.startswith("#")}
 
 
+def print_times(outcomes: Sequence[Outcome]) -> None:
+    print(f"\n{'Seconds:':22}   wall    CPU budget")
+    for outcome in outcomes:
+        step, seconds = outcome.step, "".join(f"{each:7.0f}" for each in outcome.timing)
+        mark = "!" if 0 < step.budget < outcome.timing.cpu else " "
+        print(f"  {step.name:20}{seconds}{step.budget or '':7}{mark} {outcome}")
+
+
+def print_left_out(left_out: Mapping[str, Sequence[Step]]) -> None:
+    for reason, steps in left_out.items():
+        if steps:
+            print(f"\nLeft out ({reason}):", *(f"  {step.name:20} {step.purpose}" for step in steps), sep="\n")
+
+
 def print_summary(outcomes: Sequence[Outcome], left_out: Mapping[str, Sequence[Step]], seconds: float) -> bool:
     """Returns whether the run passed. If CI is set, a skip fails the run unless `allowed-skips` lists its need."""
-    print("\nSteps:", *(f"  {outcome.step.name:20} {outcome}" for outcome in outcomes), sep="\n")
+    print_times(outcomes)
     skips = [skip for outcome in outcomes for skip in outcome.skips]
     needs = sorted({skip.need for skip in skips})
     if skips:
@@ -88,9 +114,9 @@ def print_summary(outcomes: Sequence[Outcome], left_out: Mapping[str, Sequence[S
         print(*(f"  {need}: {count} x {reason}" for reason, count in reasons.most_common(REASONS_MAX)), sep="\n")
         if len(reasons) > REASONS_MAX:
             print(f"  {need}: {len(reasons) - REASONS_MAX} further reasons")
-    for omission_reason, steps in left_out.items():
-        if steps:
-            print(f"\nLeft out ({omission_reason}):", *(f"  {step.name:20} {step.purpose}" for step in steps), sep="\n")
+    print_left_out(left_out)
+    if notices := [f"  {outcome.step.name}: {notice}" for outcome in outcomes for notice in outcome.notices]:
+        print("\nNotices:", *notices, sep="\n")
 
     problems = [outcome.step.name for outcome in outcomes if outcome.has_failed]
     if os.environ.get("CI"):

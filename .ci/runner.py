@@ -1,9 +1,8 @@
-"""Runs the steps of `steps.py` for `./test`, then prints the test counts and the steps that were not run."""
+"""The command line of `./test`: selects steps of `steps.py`, runs them, and prints the summary."""
 
 from __future__ import annotations
 
 import argparse
-import contextlib
 import os
 import shlex
 import shutil
@@ -11,86 +10,16 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import changes
-from outcomes import Outcome, print_summary, read_outcome
-from steps import BASE, REST, Stage, Step
+import times
+from outcomes import print_left_out, print_summary
+from pool import LOGS, ROOT, run_steps
+from steps import BASE, BUSY_CORES, ON_REQUEST, REGULAR, ROTATING, STEPS, Step
 
-ROOT = Path(__file__).resolve().parent.parent
-LOGS = ROOT / "target" / "logs"
-FAILED_LINES_MAX = 300
-
-
-class Lane:
-    """Steps that run one after the other."""
-
-    def __init__(self, steps: Sequence[Step]) -> None:
-        self.steps = list(steps)
-        self.start()
-
-    def start(self) -> None:
-        """Starts the first step, in a process group of its own."""
-        step = self.steps[0]
-        self.log, self.skips = LOGS / f"{step.name}.log", LOGS / f"{step.name}.skips"
-        self.skips.write_text("")
-        environment = {**os.environ, "STARLING_SKIPS": str(self.skips), "STARLING_STEP": step.name}
-        print(f"{time.strftime('%T')} {step.name}: {step.purpose}", flush=True)
-        self.started = time.monotonic()
-        with self.log.open("wb") as log:
-            self.process = subprocess.Popen(
-                ["bash", "-euo", "pipefail", "-c", step.command],
-                cwd=ROOT,
-                env=environment,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
-            )
-
-    def poll(self) -> Outcome | None:
-        """Returns the outcome of the current step, or None while it is running."""
-        if (status := self.process.poll()) is None:
-            return None
-        log = self.log.read_text(errors="replace")
-        outcome = read_outcome(self.steps.pop(0), status, time.monotonic() - self.started, log, self.skips.read_text())
-        if outcome.has_failed:
-            print(*log.splitlines()[-FAILED_LINES_MAX:], f"The whole output is in {self.log}", sep="\n")
-        print(f"{time.strftime('%T')} {outcome.step.name}: {outcome}", flush=True)
-        return outcome
-
-    def stop(self) -> None:
-        """Terminates the running step, and waits until it has cleaned up."""
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(self.process.pid, signal.SIGTERM)
-        self.process.wait()
-
-
-def run_stages(stages: Sequence[Stage], selected: Sequence[Step]) -> list[Outcome]:
-    """Runs the selected steps, and stops early if a prerequisite fails."""
-    outcomes: list[Outcome] = []
-    for stage in stages:
-        lanes = [Lane(steps) for lane in stage if (steps := [step for step in lane if step in selected])]
-        try:
-            while lanes := [lane for lane in lanes if lane.steps]:
-                time.sleep(0.2)
-                for lane in lanes:
-                    if outcome := lane.poll():
-                        outcomes.append(outcome)
-                        if outcome.has_failed and outcome.step.is_prerequisite:
-                            return outcomes
-                        if lane.steps:
-                            lane.start()
-        finally:
-            for lane in lanes:
-                if lane.steps:
-                    lane.stop()
-    return outcomes
-
-
-def steps_of(stages: Sequence[Stage]) -> list[Step]:
-    return [step for stage in stages for lane in stage for step in lane]
+CACHE = ROOT / ".ci/cache"
 
 
 def parse_options() -> argparse.Namespace:
@@ -102,66 +31,123 @@ def parse_options() -> argparse.Namespace:
     )
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--all", action="store_true", help="run every step")
-    mode.add_argument("--rest", action="store_true", help="run the other steps, and slow ones if their paths changed")
+    mode.add_argument("--ci", action="store_true", help="run the regular steps, and the rotating ones that are due")
+    mode.add_argument("--rest", action="store_true", help="the same, without the steps of a plain ./test")
     mode.add_argument("--only", nargs="+", metavar="STEP", help="run these steps, on the builds that are there")
+    mode.add_argument("--plan", action="store_true", help="print what --ci would run, why, and for how long")
     mode.add_argument("--list", action="store_true", help="list the steps")
+    mode.add_argument("--record", nargs="*", metavar="STEP", help="copy the latest times of steps to .ci/times.tsv")
     mode.add_argument("--doc", action="store_true", help="run the examples in Rust's documentation")
     mode.add_argument("--no-doc", action="store_true", help="run all other Rust tests")
     options, extra_args = parser.parse_known_args()
-    if extra_args and (options.all or options.rest or options.only or options.list):
+    modes = {name for name, value in vars(options).items() if value not in (None, False)}
+    if extra_args and modes - {"doc", "no_doc"}:
         parser.error(f"unrecognized arguments: {' '.join(extra_args)}")
+    options.is_plain = not (modes or extra_args)
     is_rust = extra_args or options.doc or options.no_doc
     options.rust_command = is_rust and shlex.join([".ci/rust-tests", "doc" if options.doc else "all", *extra_args])
-    if unknown := set(options.only or ()) - {step.name for step in steps_of(BASE + REST)}:
+    if unknown := set(options.only or options.record or ()) - {step.name for step in STEPS}:
         parser.error(f"there is no step {', '.join(sorted(unknown))}: ./test --list has the names")
     return options
 
 
-def choose_steps(options: argparse.Namespace) -> tuple[list[Step], dict[str, list[Step]]]:
-    """Returns the steps to run, and the omitted steps grouped by reason."""
-    base, rest = steps_of(BASE), steps_of(REST)
-    if not (options.only or options.all or options.rest):
-        print("From nothing this takes 10 to 15 minutes on 2 cores. It builds and installs in target/.")
+def find_cache() -> Path | None:
+    entries = subprocess.run([CACHE, "path"], stdout=subprocess.PIPE, text=True).stdout.strip()
+    return Path(entries).parent if entries else None
+
+
+def plan_ci(base: str | None) -> tuple[dict[Step, str], dict[str, list[Step]]]:
+    """Returns the steps to run with their reasons, and the omitted steps grouped by reason."""
+    selected = dict.fromkeys(BASE + REGULAR, "always") | changes.due_steps(ROTATING, base)
+    return selected, {
+        f"it is not their turn, and their paths are as in {base}": [step for step in ROTATING if step not in selected],
+        "only ./test --all runs them": ON_REQUEST,
+    }
+
+
+def print_plan(selected: Mapping[Step, str]) -> None:
+    print(*(f"  {step.name:20} {step.budget:4} CPU-s  {reason}" for step, reason in selected.items()), sep="\n")
+    minutes = sum(step.budget for step in selected) / BUSY_CORES / 60
+    print(f"By these budgets, that takes {minutes:.0f} minutes on 2 cores with cached dependencies.")
+
+
+def record_times(names: Sequence[str]) -> None:
+    latest = times.read(times.LATEST)
+    if not latest or not latest.keys() >= set(names):
+        sys.exit(f"error: {times.LATEST} lacks these times: run the steps first")
+    times.update(times.COMMITTED, {name: latest[name] for name in names or latest})
+
+
+def run(selected: Sequence[Step], left_out: Mapping[str, Sequence[Step]]) -> bool:
+    """Returns whether the steps have passed."""
+    started = time.monotonic()
+    outcomes = run_steps(times.longest_first(selected))
+    times.update(times.LATEST, {each.step.name: each.timing for each in outcomes if each.verdict == "passed"})
+    finished = [outcome.step for outcome in outcomes]
+    blocked = {"a step that they need has failed": [step for step in selected if step not in finished]}
+    return print_summary(outcomes, {**left_out, **blocked}, time.monotonic() - started)
+
+
+def run_selection(options: argparse.Namespace, cache: Path | None) -> bool:
+    if options.is_plain:
+        print("From nothing this takes 10 to 15 minutes on 2 cores. It builds in target/.")
         print("Cargo and pip keep their downloads in your home folder.")
-        return base, {"./test --all runs them": rest}
+        return run(BASE, {"./test --all runs them": [step for step in STEPS if step not in BASE]})
+    if command := options.rust_command:
+        return run([Step("rust", f"{command}, with its output in {LOGS}/rust.log", command)], {})
     if options.only:
-        return [step for step in base + rest if step.name in options.only], {}
+        return run([step for step in STEPS if step.name in options.only], {})
     if not shutil.which("cargo-nextest") or not shutil.which("c++"):
         sys.exit("error: these steps need a C++ compiler, and `cargo install --locked cargo-nextest`")
+    head = changes.clean_head()
     if options.all:
         print("This takes hours on 2 cores. As root, some steps install Debian's packages, and say so.")
-        return base + rest, {}
-    commit = changes.find_base()
-    selected = [step for step in rest if step.paths is None or changes.have_changed(step.paths, commit)]
-    return selected, {
-        f"their paths are as in {commit}": [step for step in rest if step.paths and step not in selected],
-        "only ./test --all runs them": [step for step in rest if step.paths == ()],
-    }
+        has_passed = run(STEPS, {})
+    else:
+        base = changes.find_base(cache)
+        # If this run fails, the same steps are still due however late the fix comes.
+        changes.record_base(cache, base)
+        selected, left_out = plan_ci(base)
+        selected = {step: reason for step, reason in selected.items() if options.ci or step not in BASE}
+        print_plan(selected)
+        has_passed = run(list(selected), left_out)
+    # Elsewhere a step may have passed by a skip.
+    if has_passed and os.environ.get("CI"):
+        changes.record_base(cache, head)
+    return has_passed
+
+
+def run_with_cache(options: argparse.Namespace) -> bool:
+    """A plain `./test` uses the cache only if it exists. The other modes create it."""
+    if not options.is_plain or find_cache():
+        subprocess.run([CACHE, "restore", *(["quick"] if options.is_plain else [])])
+    cache = find_cache()
+    # Tests use the cache only if it is named.
+    os.environ["STARLING_CACHE"] = str(cache or "off")
+    try:
+        return run_selection(options, cache)
+    finally:
+        sys.stdout.flush()
+        subprocess.run([CACHE, "save"])
 
 
 def main() -> int:
     """Returns the exit code."""
     options = parse_options()
     if options.list:
-        print(*(f"{step.name:20} {step.purpose}" for step in steps_of(BASE + REST)), sep="\n")
-        return 0
-    for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT):
-        signal.signal(number, lambda number, _: sys.exit(128 + number))
-    LOGS.mkdir(parents=True, exist_ok=True)
-    started = time.monotonic()
-    stages, left_out = BASE + REST, dict[str, list[Step]]()
-    if options.rust_command:
-        selected = [Step("rust", f"{options.rust_command}, with its output in {LOGS}/rust.log", options.rust_command)]
-        stages = [[selected]]
+        print(*(f"{step.name:20} {step.purpose}" for step in STEPS), sep="\n")
+    elif options.plan:
+        selected, left_out = plan_ci(changes.find_base(find_cache()))
+        print_plan(selected)
+        print_left_out(left_out)
+    elif options.record is not None:
+        record_times(options.record)
     else:
-        selected, left_out = choose_steps(options)
-    outcomes = run_stages(stages, selected)
-    finished = [outcome.step for outcome in outcomes]
-    left_out["an earlier step has failed"] = [step for step in selected if step not in finished]
-    has_passed = print_summary(outcomes, left_out, time.monotonic() - started)
-    if has_passed and (options.rest or options.all):
-        changes.record_pass()
-    return 0 if has_passed else 1
+        for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT):
+            signal.signal(number, lambda number, _: sys.exit(128 + number))
+        LOGS.mkdir(parents=True, exist_ok=True)
+        return 0 if run_with_cache(options) else 1
+    return 0
 
 
 if __name__ == "__main__":

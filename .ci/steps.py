@@ -1,8 +1,20 @@
-"""The steps of `./test`. Stages run one after the other, and the lanes of a stage side by side."""
+"""The steps of `./test`, and their budgets. CONTRIBUTING.md says how to add one."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
+
+BUSY_CORES = 1.9
+"""How many of 2 cores a run keeps busy, on average."""
+TOTAL_BUDGET = 35 * 60 * BUSY_CORES
+"""The limit for the budgets of BASE, REGULAR and any one turn of ROTATING."""
+TURNS = (1, 2, 3)
+
+# The loads of steps. Those that run at once add up to at most ALONE, which keeps 2 cores busy.
+WAITING = 1
+BUSY = 4
+COMPILING = 8
+ALONE = 18
 
 
 class Step(NamedTuple):
@@ -10,204 +22,343 @@ class Step(NamedTuple):
     purpose: str
     command: str
     """Bash, in the root of the repository."""
-    paths: tuple[str, ...] | None = None
-    """For a slow step: CI runs it only if one of these paths has changed. With none, only `--all` runs it."""
-    is_prerequisite: bool = False
-    """True if later steps cannot run after it has failed."""
+    budget: int = 0
+    """CPU-seconds with cached dependencies. Unlike the wall time, these depend little on what else runs."""
+    needs: tuple[str, ...] = ()
+    """Steps that must have passed before, if they are selected."""
+    load: int = BUSY
+    locks: tuple[str, ...] = ()
+    """Steps with a common lock never run at once."""
+    can_yield: bool = False
+    """True if it has no timers. It then uses the CPU time that a step with the load ALONE leaves."""
+    turn: int | None = None
+    paths: tuple[str, ...] = ()
+    """A change of these makes a rotating step run out of turn."""
 
 
-Stage = list[list[Step]]
-
-# The tests start hundreds of processes, each of which would otherwise compile the packages.
-PYTHON = "env -u PYTHONDONTWRITEBYTECODE ../target/python/bin/python"
+PYTHON = "../target/python/bin/python"
+PYTEST = f"{PYTHON} -m pytest --quiet -p no:cacheprovider --durations 10"
 ON_MINIMAL = "export STARLING_PROGRAM=$PWD/target/quick/starling-minimal STARLING_NO_BUILD_NOTE=1; cd python;"
 ON_FULL = "export STARLING_PROGRAM=$PWD/target/debug/node; cd python;"
 # Programs of earlier releases may use what is deprecated, so Clippy must not judge them.
 AS_USER = "env -u RUSTC_WORKSPACE_WRAPPER"
 AS_ROOT = '[ "$(id -u)" = 0 ] || { .ci/skip root "only root can run this"; exit 77; };'
 
-minimal_build = Step("minimal-build", "the program of ./demo", ". .ci/minimal.sh; build_minimal", is_prerequisite=True)
-python_packages = Step("python-packages", "what Python's tests need", "python/check --install", is_prerequisite=True)
-base_build = Step("base-build", "the Rust tests of the base", ".ci/rust-tests base --no-run", is_prerequisite=True)
-rust_base = Step("rust-base", "the Rust crates of the minimal program", ".ci/rust-tests base")
-# The two parts give both lanes about the same work.
-python_first, python_second = (
-    Step(name, "a part of the Python package's tests, on real nodes", f"{ON_MINIMAL} {PYTHON} -m pytest -q {files}")
-    for name, files in (("python-1", "tests/test_[!s-z]*.py"), ("python-2", "tests/test_[s-z]*.py"))
-)
-dask_suites = Step(
-    "dask-suites", "a part of Dask's and xarray's own tests", f"{ON_MINIMAL} {PYTHON} tests/dask_suites.py --quick"
-)
+PACKAGES = ("python-packages",)
+MINIMAL = ("minimal-build", *PACKAGES)
+FULL = ("full-build", *PACKAGES)
+CARGO = ("cargo",)
 
-BASE: list[Stage] = [
-    [[minimal_build], [python_packages]],
-    [[base_build, python_second, dask_suites], [python_first]],
+
+def build(name: str, purpose: str, command: str, budget: int, *needs: str) -> Step:
+    return Step(name, purpose, command, budget, needs, COMPILING, CARGO, can_yield=True)
+
+
+# A plain `./test`.
+BASE = [
+    build("minimal-build", "the program of ./demo", ". .ci/minimal.sh; build_minimal", 0),
+    Step("python-packages", "what Python's tests need", "python/check --install", 0),
+    build("base-build", "the Rust tests of the base", ".ci/rust-tests base --no-run", 0, "minimal-build"),
+    *(
+        Step(
+            f"python-{shard}",
+            "a part of the Python package's tests, on real nodes",
+            f"{ON_MINIMAL} {PYTEST} --shard {shard}/4",
+            budget,
+            MINIMAL,
+        )
+        for shard, budget in enumerate((0, 0, 0, 0), 1)
+    ),
     # Clusters with timers have the machine to themselves.
-    [[rust_base]],
+    Step("rust-base", "the Rust crates of the minimal program", ".ci/rust-tests base", 0, ("base-build",), ALONE),
 ]
 
-full_build = Step(
-    "full-build",
-    "the full program and its tests, unoptimized",
-    "nice .ci/rust-tests full --no-run",
-    is_prerequisite=True,
-)
-lints = Step(
-    "lints",
-    "format, lints and types of Rust, Python and scripts; licences",
-    """cargo fmt --all --check; python/check --lint; bench/check; .ci/lint-python target/python docs/site
-    .ci/lint-python target/python .ci/{cache,changes.py,outcomes.py,runner.py,steps.py}
-    .ci/lint-python target/python integration-tests/compat/*.py
-    .ci/lint-python --no-types target/python .ci crates integration-tests/{platforms,tests,upgrade}
-    .ci/deny; .ci/lint-shell""",
-)
-runner = Step(
-    "runner",
-    "./test itself, the check of tools, and the cache",
-    "target/python/bin/python -B -m pytest --quiet -p no:cacheprovider .ci; .ci/check-cache",
-)
-manual = Step("manual", "the site of the manual, with its links", "docs/site/build")
-rust_full = Step("rust-full", "SQL, arrays, file formats, the simulation, whole clusters", ".ci/rust-tests full")
-rust_docs = Step(
-    "rust-docs", "Rust's documentation and its examples", "RUSTDOC=$PWD/.ci/rustdoc nice .ci/rust-tests doc"
-)
-python_full = Step(
-    "python-full",
-    "Python's tests of SQL and of random faults, and Dask's tests on the engine",
-    f"""{ON_FULL} {PYTHON} -m pytest --quiet -m full_program --ignore tests/test_leaving.py
-    {PYTHON} tests/dask_suites.py --quick --native
-    {PYTHON} -m pytest --quiet -m 'not full_program' tests/test_{{dask,datasets,library_calls,native_shuffle}}.py""",
-)
-python_leaving = Step(
-    "python-leaving",
-    "Python's tests of workers that retire or get signals",
-    f"{ON_FULL} {PYTHON} -m pytest --quiet -p no:cacheprovider tests/test_leaving.py",
-)
-promises = Step("promises", "programs, files and the API of earlier releases", "integration-tests/compat/check")
-maintainer_checks = Step(
-    "maintainer-checks",
-    "the maintainers' own checks of earlier releases, in ../shared",
-    f"""[ -d ../shared/compat ] || {{ .ci/skip shared-folder "there is no ../shared/compat"; exit 77; }}
-    ../shared/compat/check-python target/debug/node target/python/bin/python
-    {AS_USER} CARGO_TARGET_DIR="$PWD/target/released" ../shared/compat/check""",
-)
-upstream = Step("upstream", "cluster tests of Dask, xarray, joblib and distributed", "python/upstream/check --quick")
-libraries = Step("libraries", "programs of libraries that use Dask", "python/libraries/check --quick")
-oldest_versions, engine_versions, newest_versions = (
-    Step(f"{name}-versions", f"Python's tests with {versions}", f"python/versions/check {name}")
-    for name, versions in (
-        ("oldest", "Python 3.10, Dask 2025.1 and pandas 2.2"),
-        ("engine", "the SQL engine on Python 3.10, Dask 2025.4 and pandas 2.2"),
-        ("newest", "Python 3.14 and the newest Dask, pandas and xarray"),
-    )
-)
-
-page = Step("page", "the dashboard in a browser", "dashboard/check", ("dashboard",))
-page_on_nodes = Step(
-    "page-on-nodes",
-    "the dashboard in a browser, on real nodes",
-    "STARLING_PROGRAM=target/debug/node dashboard/check --nodes",
-    ("dashboard", "crates/observe", "crates/page"),
-)
-deploy_lints = Step("deploy-lints", "playbooks and manifests", "deploy/check/lint", ("deploy",))
-bench = Step(
-    "bench",
-    "the tests of the benchmarks",
-    ".ci/rust-tests bench",
-    ("bench", "Cargo.lock", "actors/src", "crates", "runtime/src", "starling/src"),
-)
-portable = Step(
-    "portable",
-    "the code for systems other than Linux",
-    "integration-tests/platforms/portable",
-    ("integration-tests/platforms", "runtime/src/os", "python/starling/_os.py", "crates/pyhost/src/socket.rs"),
-)
-large_data = Step(
-    "large-data",
-    "jobs that are larger than memory",
-    ".ci/rust-tests full --run-ignored only -E 'test(/^memory::larger_than_memory::/)'",
-    (),
-)
-outside = Step(
-    "outside",
-    "a user's crate with the newest dependencies",
-    f"{AS_USER} integration-tests/outside/check",
-    ("integration-tests/outside", "crates/macros", "Cargo.toml"),
-)
-upgrade = Step(
-    "upgrade",
-    "rolling upgrades from the previous protocol",
-    f"{AS_USER} integration-tests/upgrade/check target/debug/node",
-    (
-        "integration-tests/upgrade",
-        "crates/core/src/wire.rs",
-        "crates/testing/golden",
-        "crates/link",
-        "crates/quorum",
-        "python/starling",
+# CI always runs these, too.
+REGULAR = [
+    build("full-build", "the full program and its tests", ".ci/rust-tests full --no-run", 0, "base-build"),
+    Step("demo", "the README's first command", "./demo", 0, ("base-build",)),
+    Step(
+        "lints",
+        "format, lints and types of Rust, Python and scripts; licences",
+        """cargo fmt --all --check; python/check --lint; bench/check; .ci/lint-python target/python docs/site
+        .ci/lint-python target/python .ci/cache .ci/{changes,outcomes,pool,runner,steps,times}.py
+        .ci/lint-python target/python integration-tests/compat/*.py
+        .ci/lint-python --no-types target/python .ci crates integration-tests/{entities,platforms,tests,upgrade}
+        .ci/deny; .ci/lint-shell""",
+        budget=0,
+        needs=PACKAGES,
     ),
-)
-rehearsal = Step(
-    "rehearsal",
-    "the playbooks on three hosts",
-    "deploy/rehearsal/run target/debug/node target/debug/examples/stackoverflow",
-    ("deploy/ansible", "deploy/bootstrap", "deploy/rehearsal", "deploy/systemd"),
-)
-image = Step(
-    "image",
-    "a Dask program in the image, by Compose's services and the pods",
-    "deploy/check/image target/debug/node",
-    ("deploy/check", "deploy/docker", "deploy/kubernetes", "python/pyproject.toml"),
-)
-installs = Step(
-    "installs",
-    "installs from an sdist, a wheel and a git URL",
-    f"{AS_USER} deploy/wheel/installs",
-    (
-        "deploy/wheel/installs",
-        "Cargo.toml",
-        "crates/page/dist",
-        "crates/pyhost/allocator",
-        "node/Cargo.toml",
-        "python/pyproject.toml",
-        "python/program",
+    Step(
+        "runner",
+        "./test itself, its budgets, the check of tools, and the cache",
+        "target/python/bin/python -B -m pytest --quiet -p no:cacheprovider .ci; .ci/check-cache",
+        budget=0,
+        needs=PACKAGES,
     ),
-)
-python_again = Step(
-    "python-again",
-    "the Python tests of the base, on the full program",
-    f"{ON_FULL} {PYTHON} -m pytest --quiet -m 'not full_program'; {PYTHON} tests/dask_suites.py --quick",
-    (),
-)
-all_libraries = Step("all-libraries", "the programs of all libraries", "python/libraries/check", ())
-platforms = Step(
-    "platforms",
-    "type checks for macOS and ARM, and an ARM node under QEMU",
-    f"{AS_USER} integration-tests/platforms/check; {AS_USER} integration-tests/platforms/arm",
-    (),
-)
-htcondor = Step(
-    "htcondor",
-    "jobs on a real HTCondor",
-    "deploy/check/htcondor target/debug/node",
-    ("deploy/check/htcondor", "python/starling/batch"),
-)
-mpi = Step(
-    "mpi",
-    "dask-mpi under a real mpirun",
-    "deploy/check/mpi target/debug/node",
-    ("deploy/check/mpi", "python/starling/_servers"),
-)
-slurm = Step("slurm", "jobs on a real Slurm", f"{AS_ROOT} deploy/check/slurm target/debug/node", ())
-
-REST: list[Stage] = [
-    # The build often has work for one core only.
-    [[full_build], [lints, runner, manual, page, deploy_lints]],
-    [[rust_full, portable, page_on_nodes]],
-    # The third lane mostly waits for the workers' timeouts.
-    [[rust_docs, promises, maintainer_checks, libraries], [python_full], [python_leaving]],
-    [[bench, large_data], [oldest_versions, engine_versions, newest_versions]],
-    # The hosts of the rehearsal often wait, and leave a core free.
-    [[outside, upgrade, installs], [upstream, htcondor, mpi, rehearsal, image]],
-    [[python_again, all_libraries, slurm, platforms]],
+    Step("manual", "the site of the manual, with its links", "docs/site/build", 0),
+    Step(
+        "python-leaving",
+        "Python's tests of workers that retire or get signals",
+        f"{ON_FULL} {PYTEST} tests/test_leaving.py",
+        budget=0,
+        needs=FULL,
+        load=WAITING,
+    ),
+    Step(
+        "rust-docs",
+        "Rust's documentation and its examples",
+        "RUSTDOC=$PWD/.ci/rustdoc .ci/rust-tests doc",
+        budget=0,
+        needs=FULL,
+        can_yield=True,
+    ),
+    *(
+        Step(
+            f"python-full-{shard}",
+            "a part of Python's tests of SQL and of random faults",
+            f"{ON_FULL} {PYTEST} --shard {shard}/4 -m full_program --ignore tests/test_leaving.py",
+            budget,
+            FULL,
+        )
+        for shard, budget in enumerate((0, 0, 0, 0), 1)
+    ),
+    Step(
+        "python-engine",
+        "tests of Dask's collections that take another path if the program has SQL",
+        f"{ON_FULL} {PYTEST} -m 'not full_program' tests/test_{{dask,datasets,library_calls,native_shuffle}}.py",
+        budget=0,
+        needs=FULL,
+    ),
+    Step(
+        "promises",
+        "programs, files and the API of earlier releases",
+        "integration-tests/compat/check",
+        budget=0,
+        needs=(*FULL, "rust-docs"),
+    ),
+    Step(
+        "maintainer-checks",
+        "the maintainers' own checks of earlier releases, in ../shared",
+        """[ -d ../shared/compat ] || { .ci/skip shared-folder "there is no ../shared/compat"; exit 77; }
+        ../shared/compat/check-python target/debug/node target/python/bin/python
+        RELEASED_PROGRAM=target/debug/released-program ../shared/compat/check""",
+        budget=0,
+        needs=FULL,
+    ),
+    Step("counts", "the client's work in ten tiny workloads", "bench/counts/check", 0, FULL),
+    Step("rust-full", "SQL, arrays, formats, the simulation, whole clusters", ".ci/rust-tests full", 0, FULL, ALONE),
 ]
+
+# CI runs these in their turn; see `changes.py`.
+ROTATING = [
+    Step(
+        "installs",
+        "installs from an sdist, a wheel and a git URL",
+        f"{AS_USER} deploy/wheel/installs",
+        budget=0,
+        needs=FULL,
+        load=COMPILING,
+        locks=CARGO,
+        can_yield=True,
+        turn=1,
+        paths=("deploy/wheel/installs", "python/program"),
+    ),
+    Step(
+        "outside",
+        "a user's crate with the newest dependencies",
+        f"{AS_USER} integration-tests/outside/check",
+        budget=0,
+        needs=FULL,
+        load=COMPILING,
+        locks=CARGO,
+        can_yield=True,
+        turn=1,
+        paths=("integration-tests/outside", "crates/macros"),
+    ),
+    Step(
+        "upgrade",
+        "rolling upgrades from the previous protocol",
+        f"{AS_USER} integration-tests/upgrade/check target/debug/node",
+        budget=0,
+        needs=FULL,
+        locks=CARGO,
+        turn=1,
+        paths=(
+            "integration-tests/upgrade",
+            "crates/core/src/wire.rs",
+            "crates/core/src/protocol",
+            "crates/testing/golden",
+            "python/starling/_pickle_names.py",
+        ),
+    ),
+    Step(
+        "bench",
+        "the tests of the benchmarks",
+        ".ci/rust-tests bench",
+        budget=0,
+        needs=FULL,
+        locks=CARGO,
+        turn=1,
+        paths=("bench/Cargo.toml", "bench/*.rs"),
+    ),
+    Step(
+        "rehearsal",
+        "the playbooks on three hosts",
+        "deploy/rehearsal/run target/debug/node target/debug/examples/stackoverflow",
+        budget=0,
+        needs=FULL,
+        turn=1,
+        paths=("deploy/ansible", "deploy/bootstrap", "deploy/rehearsal", "deploy/systemd"),
+    ),
+    Step(
+        "image",
+        "a Dask program in the image, by Compose's services and the pods",
+        "deploy/check/image target/debug/node",
+        budget=0,
+        needs=FULL,
+        turn=1,
+        paths=("deploy/check", "deploy/docker", "deploy/kubernetes"),
+    ),
+    Step(
+        "dask-suites",
+        "a part of Dask's and xarray's own tests, as tasks and on the engine",
+        f"{ON_FULL} {PYTHON} tests/dask_suites.py --quick; {PYTHON} tests/dask_suites.py --quick --native",
+        budget=0,
+        needs=FULL,
+        turn=1,
+        paths=("python/tests/dask_suites.py", "python/tests/dask_plugin.py", "python/tests/native_plugin.py"),
+    ),
+    Step(
+        "upstream",
+        "cluster tests of Dask, xarray, joblib and distributed",
+        "python/upstream/check --quick",
+        budget=0,
+        needs=FULL,
+        turn=1,
+        paths=("python/upstream",),
+    ),
+    Step(
+        "libraries",
+        "programs of libraries that use Dask",
+        "python/libraries/check --quick",
+        budget=0,
+        needs=FULL,
+        turn=1,
+        paths=("python/libraries", "python/starling/_distributed"),
+    ),
+    Step(
+        "oldest-versions",
+        "Python's tests with Python 3.10, Dask 2025.1 and pandas 2.2",
+        "python/versions/check oldest",
+        budget=0,
+        needs=FULL,
+        locks=("python3.10",),
+        turn=1,
+        paths=("python/versions", "python/starling/_dask_compat"),
+    ),
+    Step(
+        "engine-versions",
+        "the SQL engine with Python 3.10, Dask 2025.4 and pandas 2.2",
+        "python/versions/check engine",
+        budget=0,
+        needs=FULL,
+        locks=("python3.10",),
+        turn=1,
+        paths=("python/versions",),
+    ),
+    Step(
+        "newest-versions",
+        "Python's tests with Python 3.14 and the newest Dask, pandas and xarray",
+        "python/versions/check newest",
+        budget=0,
+        needs=FULL,
+        turn=1,
+        paths=("python/versions",),
+    ),
+    Step(
+        "htcondor",
+        "jobs on a real HTCondor",
+        "deploy/check/htcondor target/debug/node",
+        budget=0,
+        needs=FULL,
+        turn=1,
+        paths=("deploy/check/htcondor", "python/starling/batch", "python/tests/real_htcondor.py"),
+    ),
+    Step(
+        "mpi",
+        "dask-mpi under a real mpirun",
+        "deploy/check/mpi target/debug/node",
+        budget=0,
+        needs=FULL,
+        turn=1,
+        paths=("deploy/check/mpi", "python/starling/_servers", "python/tests/real_mpi.py"),
+    ),
+    Step(
+        "portable",
+        "the code for systems other than Linux",
+        "integration-tests/platforms/portable",
+        budget=0,
+        needs=FULL,
+        locks=CARGO,
+        turn=1,
+        paths=(
+            "integration-tests/platforms/portable",
+            "runtime/src/os",
+            "python/starling/_os.py",
+            "crates/pyhost/src/socket.rs",
+        ),
+    ),
+    Step(
+        "page",
+        "the dashboard in a browser",
+        "dashboard/check",
+        budget=0,
+        turn=1,
+        paths=("dashboard",),
+    ),
+    Step(
+        "page-on-nodes",
+        "the dashboard in a browser, on real nodes",
+        "STARLING_PROGRAM=target/debug/node dashboard/check --nodes",
+        budget=0,
+        needs=(*FULL, "page"),
+        turn=1,
+        paths=("dashboard", "crates/observe", "crates/page"),
+    ),
+    Step(
+        "deploy-lints",
+        "playbooks and manifests",
+        "deploy/check/lint",
+        budget=0,
+        turn=1,
+        paths=("deploy",),
+    ),
+]
+
+# Only `./test --all` and `--only` run these.
+ON_REQUEST = [
+    Step(
+        "large-data",
+        "jobs that are larger than memory",
+        ".ci/rust-tests full --run-ignored only -E 'test(/^memory::larger_than_memory::/)'",
+        needs=FULL,
+        load=ALONE,
+    ),
+    Step(
+        "python-again",
+        "the Python tests of the base, on the full program",
+        f"{ON_FULL} {PYTEST} -m 'not full_program'",
+        needs=FULL,
+    ),
+    Step("all-libraries", "the programs of all libraries", "python/libraries/check", needs=FULL),
+    Step("slurm", "jobs on a real Slurm", f"{AS_ROOT} deploy/check/slurm target/debug/node", needs=FULL, load=ALONE),
+    Step(
+        "platforms",
+        "type checks for macOS and ARM, and an ARM node under QEMU",
+        f"{AS_USER} integration-tests/platforms/check; {AS_USER} integration-tests/platforms/arm",
+        needs=FULL,
+        load=ALONE,
+    ),
+]
+
+STEPS = BASE + REGULAR + ROTATING + ON_REQUEST

@@ -1,19 +1,17 @@
-"""Tests how `./test` counts results and selects steps, and that `./demo` reports missing tools before it builds."""
+"""Tests how `./test` runs steps and counts results, and that `./demo` reports missing tools before it builds."""
 
 from __future__ import annotations
 
 import os
-import re
 import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
-import changes
-import runner
+import pool
 from outcomes import Outcome, print_summary
-from steps import REST, Step
+from steps import ALONE, Step
 
 ROOT = Path(__file__).resolve().parent.parent
 SKIP = ".ci/skip sshd 'no server'; exit 77"
@@ -21,12 +19,12 @@ SKIP = ".ci/skip sshd 'no server'; exit 77"
 
 @pytest.fixture(autouse=True)
 def _logs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setattr(runner, "LOGS", tmp_path)
+    monkeypatch.setattr(pool, "LOGS", tmp_path)
     monkeypatch.delenv("CI", raising=False)
 
 
 def run(*steps: Step) -> list[Outcome]:
-    return runner.run_stages([[list(steps)]], steps)
+    return pool.run_steps(steps)
 
 
 def test_a_skip_is_listed_and_fails_only_ci(
@@ -50,39 +48,39 @@ def test_the_exit_code_of_a_skip_fails_without_a_record() -> None:
     assert not print_summary(run(Step("silent", "", "exit 77")), {}, 0)
 
 
-def test_only_a_failed_prerequisite_stops_later_steps() -> None:
-    outcomes = run(Step("a", "", "false; true"), Step("b", "", "false", is_prerequisite=True), Step("c", "", "true"))
-    assert [(outcome.step.name, outcome.has_failed) for outcome in outcomes] == [("a", True), ("b", True)]
+def test_a_failure_stops_only_the_steps_that_need_it() -> None:
+    outcomes = run(
+        Step("a", "", "false; true"),
+        Step("b", "", "true", needs=("a",)),
+        Step("c", "", "true", needs=("b",)),
+        Step("d", "", "true", needs=("not-selected",)),
+        Step("e", "", "true", needs=("d",)),
+    )
+    assert {outcome.step.name: outcome.has_failed for outcome in outcomes} == {"a": True, "d": False, "e": False}
 
 
-def test_the_paths_of_slow_steps_exist() -> None:
-    assert [path for step in runner.steps_of(REST) for path in step.paths or () if not (ROOT / path).exists()] == []
+def test_steps_run_side_by_side(tmp_path: Path) -> None:
+    os.mkfifo(pipe := tmp_path / "pipe")
+    outcomes = run(Step("a", "", f"timeout 60 tee {pipe}"), Step("b", "", f"timeout 60 cat {pipe}"))
+    assert [outcome.verdict for outcome in outcomes] == ["passed", "passed"]
 
 
-def test_the_test_files_that_steps_name_exist() -> None:
-    commands = [step.command for step in runner.steps_of(REST)] + [(ROOT / "python/versions/check").read_text()]
-    patterns = re.findall(r"tests/test_[\w{},]+\.py", " ".join(commands))
-    listing = subprocess.run(["bash", "-c", f"ls {' '.join(patterns)}"], cwd=ROOT / "python", capture_output=True)
-    assert patterns
-    assert listing.stderr == b""
+def test_loads_and_locks_keep_steps_apart() -> None:
+    busy, alone = Step("busy", "", ""), Step("alone", "", "", load=ALONE)
+    build = Step("build", "", "", locks=("cargo",), can_yield=True)
+    assert pool.can_start(alone, [build])
+    assert pool.can_start(build, [alone])
+    assert not pool.can_start(alone, [busy])
+    assert not pool.can_start(busy, [alone, build])
+    assert not pool.can_start(build, [build])
+    assert not pool.can_start(build, [busy] * (ALONE // busy.load))
 
 
-def test_a_slow_step_runs_for_recent_changes_of_its_paths(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.delenv("STARLING_CI_BASE", raising=False)
-    monkeypatch.setenv("STARLING_CACHE", ".git")
-    changes.git("init")
-    for name, time in (("old", "01T10:00"), ("recent", "02T10:00"), ("last", "02T11:00")):
-        Path(name).write_text(name)
-        monkeypatch.setenv("GIT_COMMITTER_DATE", f"2026-01-{time}:00Z")
-        changes.git("add", name)
-        changes.git("-c", "user.name=test", "-c", "user.email=test@localhost", "commit", "-m", name)
-    base = changes.find_base()
-    assert [changes.have_changed([name], base) for name in ("old", "recent", "last")] == [False, True, True]
-    assert changes.have_changed(["old"], None)
-    changes.record_pass()
-    Path("new").touch()
-    assert [changes.have_changed([name], changes.find_base()) for name in ("last", "new")] == [False, True]
+def test_the_summary_has_exceeded_budgets_notices_and_what_did_not_run(capsys: pytest.CaptureFixture[str]) -> None:
+    command = "python3 -c 'import time\nwhile time.process_time() < 1.1: pass'; echo 'notice: more calls'"
+    assert print_summary(run(Step("slow", "", command, budget=1)), {"not due": [Step("other", "", "")]}, 0)
+    printed = capsys.readouterr().out
+    assert [text for text in ("1! passed", "slow: more calls", "(not due):\n  other") if text not in printed] == []
 
 
 @pytest.mark.parametrize(

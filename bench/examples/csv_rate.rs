@@ -1,7 +1,7 @@
 //! The speed at which one thread reads CSV into Arrow, for posts like Stack Overflow's, clean and with newlines in
 //! quoted fields.
 //!
-//! `cargo run --release -p bench --example csv_rate -- [MEGABYTES [FOLDER]]`
+//! `./build --optimized --example csv_rate && target/measure/examples/csv_rate [MEGABYTES [FOLDER]]`
 
 #![allow(clippy::print_stdout, reason = "it is what a benchmark does")]
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import zlib
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,6 +14,17 @@ from nodes import Nodes
 from sql_session import Session
 
 from starling import Client, _os
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--shard", default="1/1", metavar="K/N", help="run the K-th of N disjoint sets of test files")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """A file's shard depends only on its name, so that each run has the same files in the same process."""
+    shard, shards = map(int, config.getoption("shard").split("/"))
+    is_elsewhere = zlib.crc32(collection_path.name.encode()) % shards != shard - 1
+    return True if collection_path.suffix == ".py" and is_elsewhere else None
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -41,7 +53,7 @@ def find_program() -> str:
     path = os.environ.get("STARLING_PROGRAM")
     if not path or shutil.which(path) is None:
         problem = f"{path} is not an executable file" if path else "STARLING_PROGRAM is not set"
-        advice = "build it with `cargo build -p node`, and set STARLING_PROGRAM to its absolute path"
+        advice = "build it with `./build`, and set STARLING_PROGRAM to its absolute path"
         pytest.exit(f"the tests need the program `node`, but {problem}: {advice}", pytest.ExitCode.USAGE_ERROR)
     return path
 

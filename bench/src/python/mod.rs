@@ -247,7 +247,7 @@ fn interpreter(directory: &Path) -> anyhow::Result<PathBuf> {
 /// standard input closes.
 fn companion() -> anyhow::Result<PathBuf> {
     let program = current_program()?.with_file_name("node");
-    ensure!(program.exists(), "{} is missing: build it with `cargo build --release -p node`", program.display());
+    ensure!(program.exists(), "{} is missing: build it with `./build --optimized`", program.display());
     Ok(program)
 }
 

@@ -10,6 +10,6 @@ mod stackoverflow;
 fn example(name: &str) -> std::path::PathBuf {
     let binary = std::env::current_exe().unwrap();
     let path = binary.ancestors().nth(2).unwrap().join("examples").join(name);
-    assert!(path.exists(), "the example {name} was not built: run `cargo build --examples --features array` first");
+    assert!(path.exists(), "the example {name} was not built: run `./build --examples` first");
     path
 }

@@ -16,7 +16,7 @@ pub(crate) const SECRET: &str = "STARLING_SECRET";
 pub(crate) fn example(name: &str) -> PathBuf {
     let binary = std::env::current_exe().unwrap();
     let path = binary.ancestors().nth(2).unwrap().join("examples").join(name);
-    assert!(path.exists(), "the example {name} was not built: run `cargo build --examples` first");
+    assert!(path.exists(), "the example {name} was not built: run `./build --examples` first");
     path
 }
 

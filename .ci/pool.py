@@ -1,0 +1,105 @@
+"""Runs steps side by side, as far as their prerequisites and the cores allow."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from outcomes import Outcome, Timing, read_outcome
+from steps import ALONE, Step
+
+ROOT = Path(__file__).resolve().parent.parent
+LOGS = ROOT / "target" / "logs"
+FAILED_LINES_MAX = 300
+POLL_SECONDS = 0.1
+
+
+class RunningStep:
+    """A step in a session of its own."""
+
+    def __init__(self, step: Step) -> None:
+        self.step = step
+        self.log, self.skips = LOGS / f"{step.name}.log", LOGS / f"{step.name}.skips"
+        self.skips.write_text("")
+        environment = {**os.environ, "STARLING_SKIPS": str(self.skips), "STARLING_STEP": step.name}
+        # The tests start hundreds of processes, each of which would otherwise compile the packages.
+        environment.pop("PYTHONDONTWRITEBYTECODE", None)
+        print(f"{time.strftime('%T')} {step.name}: {step.purpose}", flush=True)
+        self.started = time.monotonic()
+        self.niceness = 0
+        with self.log.open("wb") as log:
+            self.process = subprocess.Popen(
+                [*(["nice"] if step.can_yield else []), "bash", "-euo", "pipefail", "-c", step.command],
+                cwd=ROOT,
+                env=environment,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+
+    def poll(self) -> Outcome | None:
+        """Returns the outcome, or None while the step is running."""
+        pid, status, usage = os.wait4(self.process.pid, os.WNOHANG)
+        if pid == 0:
+            return None
+        self.process.returncode = os.waitstatus_to_exitcode(status)
+        timing = Timing(time.monotonic() - self.started, usage.ru_utime + usage.ru_stime)
+        log = self.log.read_text(errors="replace")
+        outcome = read_outcome(self.step, self.process.returncode, timing, log, self.skips.read_text())
+        if outcome.has_failed:
+            print(*log.splitlines()[-FAILED_LINES_MAX:], f"The whole output is in {self.log}", sep="\n")
+        print(f"{time.strftime('%T')} {self.step.name}: {outcome} after {timing.wall:.0f} s", flush=True)
+        return outcome
+
+    def set_niceness(self, niceness: int) -> None:
+        """Where Linux gives each session an equal share of the CPU, `nice` has no effect on other steps."""
+        if niceness != self.niceness:
+            with contextlib.suppress(OSError):
+                Path(f"/proc/{self.process.pid}/autogroup").write_text(str(niceness))
+                self.niceness = niceness
+
+    def terminate(self) -> None:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGTERM)
+
+
+def can_start(step: Step, running: Sequence[Step]) -> bool:
+    together = [step, *running]
+    if any(each.load == ALONE for each in together):
+        together = [each for each in together if not each.can_yield]
+    has_room = sum(each.load for each in together) <= ALONE
+    return has_room and not any(set(step.locks) & set(other.locks) for other in running)
+
+
+def run_steps(steps: Sequence[Step]) -> list[Outcome]:
+    """Runs the steps, earlier ones first. A step has no outcome if one that it needs has failed."""
+    waiting, running, outcomes = list(steps), list[RunningStep](), list[Outcome]()
+    not_passed = {step.name for step in steps}
+    try:
+        while True:
+            for step in list(waiting):
+                if not_passed.isdisjoint(step.needs) and can_start(step, [each.step for each in running]):
+                    waiting.remove(step)
+                    running.append(RunningStep(step))
+            if not running:
+                return outcomes
+            time.sleep(POLL_SECONDS)
+            must_yield = any(each.step.load == ALONE for each in running)
+            for each in list(running):
+                each.set_niceness(19 if must_yield and each.step.can_yield else 0)
+                if outcome := each.poll():
+                    running.remove(each)
+                    outcomes.append(outcome)
+                    if not outcome.has_failed:
+                        not_passed.remove(each.step.name)
+    finally:
+        for each in running:
+            each.terminate()
+        for each in running:
+            each.process.wait()

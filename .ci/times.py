@@ -1,0 +1,32 @@
+"""Keeps the time of each step: that of its last pass in `target/logs/`, and the committed one in `times.tsv`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from outcomes import Timing
+from pool import LOGS
+from steps import ALONE, STEPS, Step
+
+COMMITTED = Path(__file__).with_name("times.tsv")
+LATEST = LOGS / "times.tsv"
+
+
+def read(path: Path) -> dict[str, Timing]:
+    rows = map(str.split, path.read_text().splitlines()[1:] if path.exists() else [])
+    return {name: Timing(*map(float, seconds)) for name, *seconds in rows}
+
+
+def update(path: Path, timings: Mapping[str, Timing]) -> None:
+    """Replaces the times of these steps, and drops those of steps that no longer exist."""
+    merged = {**read(path), **timings}
+    rows = [(step.name, *(f"{seconds:.0f}" for seconds in merged[step.name])) for step in STEPS if step.name in merged]
+    path.write_text("".join("\t".join(row) + "\n" for row in [("step", *Timing._fields), *rows]))
+
+
+def longest_first(steps: Sequence[Step]) -> list[Step]:
+    """Orders the steps so that short ones fill the end of a run. Those that others must wait for come first."""
+    seconds = {name: timing.wall for name, timing in read(COMMITTED).items()}
+    needed = {name for step in steps for name in step.needs}
+    return sorted(steps, key=lambda step: (step.name not in needed, step.load != ALONE, -seconds.get(step.name, 0)))
