@@ -266,6 +266,6 @@ mod tests {
     #[test]
     fn scaling_loses_nothing_and_settles() {
         let failures: Vec<_> = (0..12).filter_map(|seed| Some((seed, run_seed(seed).err()?))).collect();
-        assert_eq!(failures, [], "replay: cargo run -p sim -- elastic --seed SEED");
+        assert_eq!(failures, [], "replay: sim elastic --seed SEED");
     }
 }

@@ -82,7 +82,7 @@ mod tests {
         for seed in 0..150 {
             match run_seed(seed) {
                 Ok(report) => total.add(&report),
-                Err(error) => panic!("seed {seed}: {error}\nreplay: cargo run -p sim -- --seed {seed}"),
+                Err(error) => panic!("seed {seed}: {error}\nreplay: sim --seed {seed}"),
             }
         }
         assert!(total.tasks > 5_000, "too few tasks were submitted: {total:?}");

@@ -138,20 +138,19 @@ fn main() -> ExitCode {
             simulate_entities(seed, seeds, trace, no_fencing)
         }
         Some(SimCommand::Mesh { nodes, seeds, seed }) if nodes.is_empty() => {
-            SeedRuns::run(seed, seeds, "cargo run -p sim -- mesh", sim::mesh::run_seed).report("mesh", "ms to heal", "")
+            SeedRuns::run(seed, seeds, "sim mesh", sim::mesh::run_seed).report("mesh", "ms to heal", "")
         }
         Some(SimCommand::Mesh { nodes, seed, .. }) => measure_meshes(seed.unwrap_or(0), nodes),
         Some(SimCommand::Changing { seeds, seed }) => {
             let run_one = |seed| sim::changing::run_seed(seed).map(|report| report.warnings);
-            SeedRuns::run(seed, seeds, "cargo run -p sim -- changing", run_one).report("changing", "warnings/seed", "")
+            SeedRuns::run(seed, seeds, "sim changing", run_one).report("changing", "warnings/seed", "")
         }
         Some(SimCommand::Elastic { seeds, seed }) => {
             let run_one = |seed| sim::elastic::run_seed(seed).map(|flaps| flaps as u64);
-            SeedRuns::run(seed, seeds, "cargo run -p sim -- elastic", run_one).report("elastic", "swings/seed", "")
+            SeedRuns::run(seed, seeds, "sim elastic", run_one).report("elastic", "swings/seed", "")
         }
         Some(SimCommand::Shares { seeds, seed }) => {
-            SeedRuns::run(seed, seeds, "cargo run -p sim -- shares", sim::shares::run_seed)
-                .report("shares", "% off", "")
+            SeedRuns::run(seed, seeds, "sim shares", sim::shares::run_seed).report("shares", "% off", "")
         }
         Some(SimCommand::Scale { workers, shuffle, tasks, lose_worker }) => {
             let workloads = shuffle.into_iter().map(Workload::Shuffle).chain(tasks.into_iter().map(Workload::Graph));
@@ -240,7 +239,7 @@ fn simulate(first: Option<u64>, count: Option<u64>, is_traced: bool) -> ExitCode
         total.add(&report);
         Ok(report.events)
     };
-    let seeds = SeedRuns::run(first, count, "cargo run -p sim --", run_one);
+    let seeds = SeedRuns::run(first, count, "sim", run_one);
     let note = format!("{} tasks, {} faults, {:?}", total.tasks, total.faults, total.counts);
     seeds.report("cluster", "events/seed", &note)
 }
@@ -253,7 +252,7 @@ fn simulate_elections(first: Option<u64>, count: Option<u64>, is_traced: bool) -
         total.add(&report);
         Ok(report.terms)
     };
-    let seeds = SeedRuns::run(first, count, "cargo run -p sim --features election -- election", run_one);
+    let seeds = SeedRuns::run(first, count, "sim election", run_one);
     let note = format!("{} entries, {} checks, {:?}", total.committed, total.checks, total.faults);
     seeds.report("election", "terms/seed", &note)
 }
@@ -266,7 +265,7 @@ fn simulate_entities(first: Option<u64>, count: Option<u64>, is_traced: bool, no
         report.iter().for_each(|(name, count)| *total.entry(name).or_default() += count);
         Ok(report.get("append").copied().unwrap_or(0))
     };
-    let command = format!("cargo run -p sim --features election -- {}", entities_command(no_fencing));
+    let command = format!("sim {}", entities_command(no_fencing));
     let seeds = SeedRuns::run(first, count, &command, run_one);
     seeds.report("entities", "changes/seed", &format!("{total:?}"))
 }
@@ -292,7 +291,7 @@ fn report_missing_feature(command: &str, first: Option<u64>, count: Option<u64>,
     let seed = first.map(|first| format!(" --seed {first}")).unwrap_or_default();
     let trace = if is_traced { " --trace" } else { "" };
     eprintln!("error: this program was built without the feature `election`");
-    eprintln!("run: cargo run --release -p sim --features election -- {command}{seeds}{seed}{trace}");
+    eprintln!("run: ./build --bin sim && target/debug/sim {command}{seeds}{seed}{trace}");
     ExitCode::FAILURE
 }
 

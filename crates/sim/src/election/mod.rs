@@ -77,9 +77,7 @@ mod tests {
         for seed in 0..25 {
             match run_seed(seed, None) {
                 Ok(report) => sum.add(&report),
-                Err(error) => panic!(
-                    "seed {seed}: {error}\nreplay: cargo run -p sim --features election -- election --seed {seed}"
-                ),
+                Err(error) => panic!("seed {seed}: {error}\nreplay: sim election --seed {seed}"),
             }
         }
         assert!(sum.terms > 50 && sum.committed > 200, "too few elections or commits: {sum:?}");

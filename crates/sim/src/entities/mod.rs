@@ -32,9 +32,8 @@ mod tests {
     fn acknowledged_changes_are_applied_once_and_no_read_goes_back() {
         let mut sum = EntityReport::new();
         for seed in 0..6 {
-            let report = run_seed(seed, true, None).unwrap_or_else(|error| {
-                panic!("seed {seed}: {error}\nreplay: cargo run -p sim --features election -- entities --seed {seed}")
-            });
+            let report = run_seed(seed, true, None)
+                .unwrap_or_else(|error| panic!("seed {seed}: {error}\nreplay: sim entities --seed {seed}"));
             report.into_iter().for_each(|(name, count)| *sum.entry(name).or_default() += count);
         }
         let faults = ["crash", "crash-all", "torn-write", "leave", "pause", "partition", "reset", "table-transfer"];

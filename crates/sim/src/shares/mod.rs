@@ -61,6 +61,6 @@ mod tests {
     #[test]
     fn clients_get_their_shares_and_a_new_one_waits_for_one_task() {
         let failures: Vec<_> = (0..20).filter_map(|seed| Some((seed, run_seed(seed).err()?))).collect();
-        assert_eq!(failures, [], "replay: cargo run -p sim -- shares --seed SEED");
+        assert_eq!(failures, [], "replay: sim shares --seed SEED");
     }
 }
