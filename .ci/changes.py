@@ -31,7 +31,7 @@ def git(*arguments: str) -> str | None:
 def due_steps(rotating: Sequence[Step], base: str | None) -> dict[Step, str]:
     """The steps that the change since `base` has to run, each with the reason."""
     if base is None:
-        return dict.fromkeys(rotating, "this clone lacks the history")
+        return dict.fromkeys(rotating, "the base is unknown: see STARLING_CI_BASE in CONTRIBUTING.md")
     turns, commands = turns_since(base), commands_at(base)
     due = {}
     for step in rotating:

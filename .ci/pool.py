@@ -69,12 +69,24 @@ class RunningStep:
             os.killpg(self.process.pid, signal.SIGTERM)
 
 
-def can_start(step: Step, running: Sequence[Step]) -> bool:
-    together = [step, *running]
-    if any(each.load == ALONE for each in together):
-        together = [each for each in together if not each.can_yield]
-    has_room = sum(each.load for each in together) <= ALONE
-    return has_room and not any(set(step.locks) & set(other.locks) for other in running)
+def fit_together(steps: Sequence[Step]) -> bool:
+    if any(step.load == ALONE for step in steps):
+        steps = [step for step in steps if not step.can_yield]
+    return sum(step.load for step in steps) <= ALONE
+
+
+def steps_to_start(ready: Sequence[Step], running: Sequence[Step]) -> list[Step]:
+    """Only steps that yield overtake one that waits for room, since it would otherwise wait until the end."""
+    starting, is_reserved = list[Step](), False
+    for step in ready:
+        others = [*running, *starting]
+        if (is_reserved and not step.can_yield) or any(set(step.locks) & set(other.locks) for other in others):
+            continue
+        if fit_together([step, *others]):
+            starting.append(step)
+        else:
+            is_reserved = True
+    return starting
 
 
 def run_steps(steps: Sequence[Step]) -> list[Outcome]:
@@ -83,10 +95,10 @@ def run_steps(steps: Sequence[Step]) -> list[Outcome]:
     not_passed = {step.name for step in steps}
     try:
         while True:
-            for step in list(waiting):
-                if not_passed.isdisjoint(step.needs) and can_start(step, [each.step for each in running]):
-                    waiting.remove(step)
-                    running.append(RunningStep(step))
+            ready = [step for step in waiting if not_passed.isdisjoint(step.needs)]
+            for step in steps_to_start(ready, [each.step for each in running]):
+                waiting.remove(step)
+                running.append(RunningStep(step))
             if not running:
                 return outcomes
             time.sleep(POLL_SECONDS)

@@ -17,7 +17,7 @@ import changes
 import times
 from outcomes import print_left_out, print_summary
 from pool import LOGS, ROOT, run_steps
-from steps import BASE, BUSY_CORES, ON_REQUEST, REGULAR, ROTATING, STEPS, Step
+from steps import BASE, BUSY_CORES, ON_REQUEST, PACKAGES, REGULAR, ROTATING, STEPS, Step
 
 CACHE = ROOT / ".ci/cache"
 
@@ -43,6 +43,8 @@ def parse_options() -> argparse.Namespace:
     modes = {name for name, value in vars(options).items() if value not in (None, False)}
     if extra_args and modes - {"doc", "no_doc"}:
         parser.error(f"unrecognized arguments: {' '.join(extra_args)}")
+    if not modes and extra_args and extra_args[0] in {step.name for step in STEPS}:
+        parser.error(f"{extra_args[0]} is a step: put --only before it, or --no-doc for the Rust tests of that name")
     options.is_plain = not (modes or extra_args)
     is_rust = extra_args or options.doc or options.no_doc
     options.rust_command = is_rust and shlex.join([".ci/rust-tests", "doc" if options.doc else "all", *extra_args])
@@ -108,7 +110,8 @@ def run_selection(options: argparse.Namespace, cache: Path | None) -> bool:
         # If this run fails, the same steps are still due however late the fix comes.
         changes.record_base(cache, base)
         selected, left_out = plan_ci(base)
-        selected = {step: reason for step, reason in selected.items() if options.ci or step not in BASE}
+        if options.rest:
+            selected = {step: reason for step, reason in selected.items() if step not in BASE or step.name in PACKAGES}
         print_plan(selected)
         has_passed = run(list(selected), left_out)
     # Elsewhere a step may have passed by a skip.

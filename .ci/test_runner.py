@@ -68,12 +68,11 @@ def test_steps_run_side_by_side(tmp_path: Path) -> None:
 def test_loads_and_locks_keep_steps_apart() -> None:
     busy, alone = Step("busy", "", ""), Step("alone", "", "", load=ALONE)
     build = Step("build", "", "", locks=("cargo",), can_yield=True)
-    assert pool.can_start(alone, [build])
-    assert pool.can_start(build, [alone])
-    assert not pool.can_start(alone, [busy])
-    assert not pool.can_start(busy, [alone, build])
-    assert not pool.can_start(build, [build])
-    assert not pool.can_start(build, [busy] * (ALONE // busy.load))
+    assert pool.steps_to_start([alone, busy], [build]) == [alone]
+    assert pool.steps_to_start([busy, build], [alone]) == [build]
+    assert pool.steps_to_start([alone, busy, build], [busy]) == [build]
+    assert pool.steps_to_start([build, busy], [build]) == [busy]
+    assert len(pool.steps_to_start([busy] * 9, [])) == ALONE // busy.load
 
 
 def test_the_summary_has_exceeded_budgets_notices_and_what_did_not_run(capsys: pytest.CaptureFixture[str]) -> None:

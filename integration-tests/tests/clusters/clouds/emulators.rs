@@ -124,6 +124,8 @@ fn install_azurite() -> Option<PathBuf> {
     let cache = run(ci_script("cache").arg("path").stderr(Stdio::null()));
     let directory = Path::new(cache.lines().next().unwrap_or(env!("CARGO_TARGET_TMPDIR"))).join(AZURITE);
     fs::create_dir_all(&directory).unwrap();
+    // The cache removes the least recently used entries.
+    File::open(&directory).unwrap().set_modified(std::time::SystemTime::now()).unwrap();
     let lock = File::create(directory.join("lock")).unwrap();
     lock.lock().unwrap();
     if !directory.join("installed").exists() {
