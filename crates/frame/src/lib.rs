@@ -25,6 +25,7 @@
 // Programs can name this crate's public types, so new ones must be able to grow.
 #![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 
+mod async_methods;
 mod codec;
 mod exec;
 pub mod files;

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::{Statistics, project_schema};
@@ -22,6 +21,7 @@ use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 
 use super::failure::from_client_error;
+use crate::async_methods::forward;
 use crate::plan::node_macros::fixed_node_methods;
 use starling_frame_common::batches::Batches;
 
@@ -37,25 +37,8 @@ impl StoredTable {
     pub(crate) fn new(schema: SchemaRef, outputs: Vec<Future<Parts>>, ordering: Option<LexOrdering>) -> StoredTable {
         StoredTable { schema, outputs: Arc::new(outputs), ordering }
     }
-}
 
-impl fmt::Debug for StoredTable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "StoredTable({} partitions)", self.outputs.len())
-    }
-}
-
-#[async_trait]
-impl TableProvider for StoredTable {
-    fn schema(&self) -> SchemaRef {
-        Arc::clone(&self.schema)
-    }
-
-    fn table_type(&self) -> TableType {
-        TableType::Temporary
-    }
-
-    async fn scan(
+    async fn plan_read(
         &self,
         _: &dyn Session,
         projection: Option<&Vec<usize>>,
@@ -77,6 +60,24 @@ impl TableProvider for StoredTable {
         }
         Ok(plan)
     }
+}
+
+impl fmt::Debug for StoredTable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "StoredTable({} partitions)", self.outputs.len())
+    }
+}
+
+impl TableProvider for StoredTable {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Temporary
+    }
+
+    forward!(scan => StoredTable::plan_read);
 }
 
 /// The leaf that stands for such a table until the plan is cut into stages.

@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
-use async_trait::async_trait;
 use datafusion::arrow::array::AsArray;
 use datafusion::arrow::compute::{cast, max, min};
 use datafusion::arrow::datatypes::{DataType, Int64Type, Schema, SchemaRef};
@@ -23,6 +22,7 @@ use starling_runtime::task::Future;
 use starling_runtime::value::Value;
 
 use super::convert::{import_call, schema_stream};
+use crate::async_methods::forward;
 use crate::exec::exchange::batches_of;
 use crate::exec::failure::from_client_error;
 use crate::exec::inspection::encode_item;
@@ -64,19 +64,8 @@ impl InputTable {
         imported.insert(Arc::clone(columns), Arc::downgrade(&outputs));
         Ok(outputs)
     }
-}
 
-#[async_trait]
-impl TableProvider for InputTable {
-    fn schema(&self) -> SchemaRef {
-        Arc::clone(&self.schema)
-    }
-
-    fn table_type(&self) -> TableType {
-        TableType::Temporary
-    }
-
-    async fn scan(
+    async fn plan_read(
         &self,
         state: &dyn Session,
         projection: Option<&Vec<usize>>,
@@ -95,6 +84,18 @@ impl TableProvider for InputTable {
         let partitions = measure_partitions(&cluster, &scan.outputs).await?;
         Ok(Arc::new(scan.with_statistics(statistics_of(&schema, &partitions))))
     }
+}
+
+impl TableProvider for InputTable {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Temporary
+    }
+
+    forward!(scan => InputTable::plan_read);
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use async_trait::async_trait;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
@@ -40,6 +39,7 @@ use starling_link::question::NotSpoken;
 use super::partition_files::{PartitionFiles, PartitionFilesExec};
 use super::request::with_wrapping_integers;
 use crate::Frames;
+use crate::async_methods::forward;
 use crate::exec::exchange::{ExchangeRead, ExchangeSourceExec};
 use crate::exec::failure::from_client_error;
 use crate::exec::mesh_exec::{MeshExec, MeshSession, expect_large_inputs};
@@ -182,17 +182,8 @@ struct Placeholder {
     schema: SchemaRef,
 }
 
-#[async_trait]
-impl TableProvider for Placeholder {
-    fn schema(&self) -> SchemaRef {
-        Arc::clone(&self.schema)
-    }
-
-    fn table_type(&self) -> TableType {
-        TableType::Temporary
-    }
-
-    async fn scan(
+impl Placeholder {
+    async fn plan_read(
         &self,
         _: &dyn Session,
         projection: Option<&Vec<usize>>,
@@ -208,4 +199,16 @@ impl TableProvider for Placeholder {
         });
         Ok(Arc::new(ProjectionExec::try_new(columns.collect::<Vec<_>>(), leaf)?))
     }
+}
+
+impl TableProvider for Placeholder {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Temporary
+    }
+
+    forward!(scan => Placeholder::plan_read);
 }

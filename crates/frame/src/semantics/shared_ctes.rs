@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use async_trait::async_trait;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::cte_worktable::CteWorkTable;
 use datafusion::catalog::{Session, TableProvider};
@@ -28,6 +27,7 @@ use datafusion::sql::planner::IdentNormalizer;
 use datafusion::sql::sqlparser::ast::{self, TableFactor};
 
 use super::{has_expr, output_columns};
+use crate::async_methods::forward;
 use crate::exec::stored::StoredTable;
 use crate::persist::compute_and_store;
 use crate::sql::syntax_tree::{Rewriter, visit};
@@ -235,20 +235,9 @@ impl SharedCte {
         let LogicalPlan::TableScan(scan) = node else { return None };
         source_as_provider(&scan.source).ok()?.downcast_ref::<SharedCte>().cloned()
     }
-}
-
-#[async_trait]
-impl TableProvider for SharedCte {
-    fn schema(&self) -> SchemaRef {
-        Arc::clone(self.plan.schema().inner())
-    }
-
-    fn table_type(&self) -> TableType {
-        TableType::Temporary
-    }
 
     /// Only reached by `EXPLAIN`, which materializes nothing. Shows the CTE's plan at each use.
-    async fn scan(
+    async fn plan_read(
         &self,
         session: &dyn Session,
         projection: Option<&Vec<usize>>,
@@ -268,4 +257,16 @@ impl TableProvider for SharedCte {
         let without_rules = Box::new(without_rules.with_physical_optimizer_rules(Vec::new()).build());
         DefaultPhysicalPlanner::default().create_physical_plan(&plan, &*without_rules).await
     }
+}
+
+impl TableProvider for SharedCte {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(self.plan.schema().inner())
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Temporary
+    }
+
+    forward!(scan => SharedCte::plan_read);
 }

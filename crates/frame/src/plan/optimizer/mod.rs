@@ -9,7 +9,6 @@ mod semi_joins;
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::catalog::Session;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
@@ -40,6 +39,7 @@ use super::low_memory::LowMemoryConfig;
 use super::single_partition::SinglePartitionExec;
 use super::stages::with_local_limit;
 use super::statement::Statement;
+use crate::async_methods::forward;
 use crate::exec::mesh_exec::{MeshExec, MeshSession};
 use crate::exec::value_size::{BoundedCapacities, with_checked_projections};
 use crate::read::parquet_adapter::with_row_selections;
@@ -61,13 +61,8 @@ pub(crate) use semi_joins::SemiJoinsFirst;
 #[derive(Debug)]
 pub(crate) struct MeshPlanner;
 
-#[async_trait]
-impl QueryPlanner for MeshPlanner {
-    async fn create_physical_plan(
-        &self,
-        logical: &LogicalPlan,
-        session: &dyn Session,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
+impl MeshPlanner {
+    async fn plan_statement(&self, logical: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
         let depth = recursion::plan_depth(logical)?;
         let plan = match existing::check_target(logical, session).await? {
             Some((copy, replaced)) => existing::with_replacement(
@@ -92,6 +87,10 @@ impl QueryPlanner for MeshPlanner {
         }
         stringify_partition_values(plan, logical, session)
     }
+}
+
+impl QueryPlanner for MeshPlanner {
+    forward!(create_physical_plan => MeshPlanner::plan_statement);
 }
 
 /// Creates the physical plan, and replans in low-memory mode if the input is large for the workers' memory.

@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider, TableProviderFactory};
 use datafusion::common::config::{ConfigFileType, CsvOptions};
 use datafusion::common::{exec_datafusion_err, plan_err};
@@ -16,6 +15,7 @@ use starling_client::{Cluster, WeakCluster};
 use super::CsvTableError;
 use super::options::CsvReadOptions;
 use super::table::CsvTable;
+use crate::async_methods::forward;
 use crate::read::tables::{TableFormat, create_file_table, declared_columns, is_unbounded};
 use starling_bag::csv_files::CsvError;
 use starling_files::FilesError;
@@ -33,11 +33,8 @@ impl CsvTableFactory {
     pub fn new(cluster: &Cluster) -> CsvTableFactory {
         CsvTableFactory { cluster: cluster.downgrade() }
     }
-}
 
-#[async_trait]
-impl TableProviderFactory for CsvTableFactory {
-    async fn create(&self, state: &dyn Session, command: &CreateExternalTable) -> Result<Arc<dyn TableProvider>> {
+    async fn create_table(&self, state: &dyn Session, command: &CreateExternalTable) -> Result<Arc<dyn TableProvider>> {
         if is_unbounded(command) {
             // The client itself reads such files, which may grow.
             return DefaultTableFactory::new().create(state, command).await;
@@ -59,6 +56,10 @@ impl TableProviderFactory for CsvTableFactory {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+impl TableProviderFactory for CsvTableFactory {
+    forward!(create => CsvTableFactory::create_table);
 }
 
 /// The options that DataFusion does not have.

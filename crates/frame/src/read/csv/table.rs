@@ -4,7 +4,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use async_trait::async_trait;
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::stats::Precision;
@@ -37,6 +36,7 @@ use super::schema_merge;
 use super::source;
 use super::strict;
 use super::tasks::{self, Sample};
+use crate::async_methods::forward;
 use crate::files::group_by_placement;
 use crate::read::decompress;
 use crate::read::hive::{self, PartitionPath};
@@ -359,6 +359,31 @@ impl CsvTable {
             }
         }
     }
+
+    async fn plan_insert(
+        &self,
+        state: &dyn Session,
+        input: Arc<dyn ExecutionPlan>,
+        op: InsertOp,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let (format, schema) =
+            self.insert_format.clone().unwrap_or_else(|| (Arc::new(self.options.format()), self.schema()));
+        let (url, extension, partition_columns) = (self.url()?, self.extension(), self.partition_fields());
+        let insertion = Insertion { url, format: &*format, extension, schema, partition_columns, order: None };
+        let plan = insertion.plan(state, input, op).await?;
+        self.has_inserts.store(true, Ordering::Relaxed);
+        Ok(plan)
+    }
+
+    async fn plan_read(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(Arc::new(self.plan(state, projection, filters, limit).await?))
+    }
 }
 
 /// The size of all files in bytes.
@@ -381,7 +406,6 @@ fn split_by_placement(cluster: &Cluster, spec: &TableSpec, partitions: Vec<Vec<F
     partitions.into_iter().flat_map(split).collect()
 }
 
-#[async_trait]
 impl TableProvider for CsvTable {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
@@ -399,34 +423,13 @@ impl TableProvider for CsvTable {
         self.declaration.column_defaults.get(column)
     }
 
-    async fn insert_into(
-        &self,
-        state: &dyn Session,
-        input: Arc<dyn ExecutionPlan>,
-        op: InsertOp,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        let (format, schema) =
-            self.insert_format.clone().unwrap_or_else(|| (Arc::new(self.options.format()), self.schema()));
-        let (url, extension, partition_columns) = (self.url()?, self.extension(), self.partition_fields());
-        let insertion = Insertion { url, format: &*format, extension, schema, partition_columns, order: None };
-        let plan = insertion.plan(state, input, op).await?;
-        self.has_inserts.store(true, Ordering::Relaxed);
-        Ok(plan)
-    }
+    forward!(insert_into => CsvTable::plan_insert);
 
     fn table_type(&self) -> TableType {
         TableType::Base
     }
 
-    async fn scan(
-        &self,
-        state: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        filters: &[Expr],
-        limit: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(Arc::new(self.plan(state, projection, filters, limit).await?))
-    }
+    forward!(scan => CsvTable::plan_read);
 
     fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
         let support = |filter: &&Expr| match hive::is_partition_filter(self.partition_fields(), filter) {

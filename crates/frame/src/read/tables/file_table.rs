@@ -5,7 +5,6 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::arrow::datatypes::{FieldRef, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::{Constraints, ScalarValue, plan_datafusion_err, plan_err, project_schema};
@@ -31,6 +30,7 @@ use super::listing::{FileListing, FileNames, list_location, look_up_files, relat
 use super::locations::display_location;
 use super::many_files::WorkerFiles;
 use super::statistics::{StatisticsReader, common_ordering, ordering_across_files};
+use crate::async_methods::forward;
 use crate::read::hive::{self, PartitionPath};
 use crate::read::parquet_adapter;
 
@@ -164,39 +164,8 @@ impl FileTable {
         });
         sorted.filter(|sorted| sorted.len() <= count).unwrap_or(groups)
     }
-}
 
-#[async_trait]
-impl TableProvider for FileTable {
-    fn schema(&self) -> SchemaRef {
-        Arc::clone(self.schema.table_schema())
-    }
-
-    fn table_type(&self) -> TableType {
-        TableType::Base
-    }
-
-    fn constraints(&self) -> Option<&Constraints> {
-        Some(&self.declaration.constraints)
-    }
-
-    fn get_table_definition(&self) -> Option<&str> {
-        self.declaration.definition.as_deref()
-    }
-
-    fn get_column_default(&self, column: &str) -> Option<&Expr> {
-        self.declaration.column_defaults.get(column)
-    }
-
-    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
-        let support = |filter: &&Expr| match hive::is_partition_filter(self.partition_columns(), filter) {
-            true => TableProviderFilterPushDown::Exact,
-            false => TableProviderFilterPushDown::Inexact,
-        };
-        Ok(filters.iter().map(support).collect())
-    }
-
-    async fn scan(
+    async fn plan_read(
         &self,
         state: &dyn Session,
         projection: Option<&Vec<usize>>,
@@ -246,7 +215,7 @@ impl TableProvider for FileTable {
         parquet_adapter::with_readers(self.format.create_physical_plan(state, scan.build()).await?)
     }
 
-    async fn insert_into(
+    async fn plan_insert(
         &self,
         state: &dyn Session,
         input: Arc<dyn ExecutionPlan>,
@@ -266,4 +235,38 @@ impl TableProvider for FileTable {
         };
         insertion.plan(state, input, op).await
     }
+}
+
+impl TableProvider for FileTable {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(self.schema.table_schema())
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    fn constraints(&self) -> Option<&Constraints> {
+        Some(&self.declaration.constraints)
+    }
+
+    fn get_table_definition(&self) -> Option<&str> {
+        self.declaration.definition.as_deref()
+    }
+
+    fn get_column_default(&self, column: &str) -> Option<&Expr> {
+        self.declaration.column_defaults.get(column)
+    }
+
+    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
+        let support = |filter: &&Expr| match hive::is_partition_filter(self.partition_columns(), filter) {
+            true => TableProviderFilterPushDown::Exact,
+            false => TableProviderFilterPushDown::Inexact,
+        };
+        Ok(filters.iter().map(support).collect())
+    }
+
+    forward!(scan => FileTable::plan_read);
+
+    forward!(insert_into => FileTable::plan_insert);
 }

@@ -7,7 +7,6 @@ mod sizes;
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::arrow::datatypes::{DataType, Schema, SchemaRef, TimeUnit};
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::config::{ConfigFileType, TableParquetOptions};
@@ -29,6 +28,7 @@ pub(super) use self::detect::{detect, inside_lake_error, reject_if_inside_lake};
 use super::error::into_query_error;
 use super::locations::{as_directory, display_location, url_of};
 use super::options::{FormatOptions, unknown_name};
+use crate::async_methods::forward;
 
 /// One snapshot of a table. It is chosen when the table is made, so that all scans of a query agree.
 #[derive(Debug)]
@@ -105,6 +105,42 @@ impl LakeTable {
         let declared = declared.map(|_| Arc::new(Schema::new(columns)));
         Ok(Arc::new(LakeTable { declared, definition, ..self }))
     }
+
+    async fn plan_read(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        _limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        if self.url.scheme() == "file" {
+            // One listing fills the store's cache, which saves a request to the workers per manifest and delete file.
+            state.runtime_env().object_store(&self.url)?.list(Some(self.url.prefix())).next().await;
+        }
+        let files = self.snapshot.files(&filter::convert_all(filters, &self.schema)).await;
+        let mut files = files.map_err(|cause| lake_error(self.format, &self.url, cause))?;
+        let projected = project_schema(&self.schema(), projection)?;
+        let names: Vec<&str> = projected.fields().iter().map(|field| field.name().as_str()).collect();
+        if files.data.is_empty() {
+            return Ok(Arc::new(EmptyExec::new(projected)));
+        }
+        self.check_sizes(state, &mut files).await?;
+        let rows = self.plan_scan(state, files, &names).await?;
+        let scan_schema = rows.schema();
+        let columns = projected.fields().iter().map(|field| {
+            Ok((cast(col(field.name(), &scan_schema)?, &scan_schema, field.data_type().clone())?, field.name().clone()))
+        });
+        Ok(Arc::new(ProjectionExec::try_new(columns.collect::<Result<Vec<_>>>()?, rows)?))
+    }
+
+    async fn plan_insert(
+        &self,
+        _: &dyn Session,
+        _: Arc<dyn ExecutionPlan>,
+        _: InsertOp,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        plan_err!("{} tables are read-only: write the rows to another directory with COPY", self.format)
+    }
 }
 
 /// Removes the options that choose a snapshot.
@@ -141,7 +177,6 @@ fn parquet_options(state: &dyn Session, format: LakeFormat, settings: &FormatOpt
     Ok(options.parquet)
 }
 
-#[async_trait]
 impl TableProvider for LakeTable {
     fn schema(&self) -> SchemaRef {
         Arc::clone(self.declared.as_ref().unwrap_or(&self.schema))
@@ -159,39 +194,7 @@ impl TableProvider for LakeTable {
         Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
     }
 
-    async fn scan(
-        &self,
-        state: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        filters: &[Expr],
-        _limit: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        if self.url.scheme() == "file" {
-            // One listing fills the store's cache, which saves a request to the workers per manifest and delete file.
-            state.runtime_env().object_store(&self.url)?.list(Some(self.url.prefix())).next().await;
-        }
-        let files = self.snapshot.files(&filter::convert_all(filters, &self.schema)).await;
-        let mut files = files.map_err(|cause| lake_error(self.format, &self.url, cause))?;
-        let projected = project_schema(&self.schema(), projection)?;
-        let names: Vec<&str> = projected.fields().iter().map(|field| field.name().as_str()).collect();
-        if files.data.is_empty() {
-            return Ok(Arc::new(EmptyExec::new(projected)));
-        }
-        self.check_sizes(state, &mut files).await?;
-        let rows = self.plan_scan(state, files, &names).await?;
-        let scan_schema = rows.schema();
-        let columns = projected.fields().iter().map(|field| {
-            Ok((cast(col(field.name(), &scan_schema)?, &scan_schema, field.data_type().clone())?, field.name().clone()))
-        });
-        Ok(Arc::new(ProjectionExec::try_new(columns.collect::<Result<Vec<_>>>()?, rows)?))
-    }
+    forward!(scan => LakeTable::plan_read);
 
-    async fn insert_into(
-        &self,
-        _: &dyn Session,
-        _: Arc<dyn ExecutionPlan>,
-        _: InsertOp,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        plan_err!("{} tables are read-only: write the rows to another directory with COPY", self.format)
-    }
+    forward!(insert_into => LakeTable::plan_insert);
 }

@@ -5,7 +5,6 @@ mod declared;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider, TableProviderFactory};
 use datafusion::common::{plan_datafusion_err, plan_err};
@@ -26,6 +25,7 @@ use super::locations::url_of;
 use super::options::{explain_option_error, resolve_alias};
 use super::schema_inference::TableFiles;
 use super::{TableError, TableFormat};
+use crate::async_methods::forward;
 use crate::read::hive::PartitionColumns;
 
 /// The factory for `CREATE EXTERNAL TABLE`. It delegates CSV and unbounded tables to `fallback`.
@@ -44,11 +44,8 @@ impl ExternalTableFactory {
         factories.insert("DELTA".to_owned(), Arc::new(LakeTableFactory(LakeFormat::Delta)));
         factories.insert("ICEBERG".to_owned(), Arc::new(LakeTableFactory(LakeFormat::Iceberg)));
     }
-}
 
-#[async_trait]
-impl TableProviderFactory for ExternalTableFactory {
-    async fn create(&self, state: &dyn Session, command: &CreateExternalTable) -> Result<Arc<dyn TableProvider>> {
+    async fn create_table(&self, state: &dyn Session, command: &CreateExternalTable) -> Result<Arc<dyn TableProvider>> {
         let mut seen = HashSet::new();
         if let Some(location) = command.locations.iter().find(|location| !seen.insert(*location)) {
             return plan_err!("Duplicate location {location}: name it once");
@@ -76,17 +73,24 @@ impl TableProviderFactory for ExternalTableFactory {
     }
 }
 
+impl TableProviderFactory for ExternalTableFactory {
+    forward!(create => ExternalTableFactory::create_table);
+}
+
 #[derive(Debug)]
 struct LakeTableFactory(LakeFormat);
 
-#[async_trait]
-impl TableProviderFactory for LakeTableFactory {
-    async fn create(&self, state: &dyn Session, command: &CreateExternalTable) -> Result<Arc<dyn TableProvider>> {
+impl LakeTableFactory {
+    async fn create_table(&self, state: &dyn Session, command: &CreateExternalTable) -> Result<Arc<dyn TableProvider>> {
         let [location] = &command.locations[..] else { return plan_err!("{} tables have one location", self.0) };
         let declared = Some(command.schema.inner()).filter(|schema| !schema.fields().is_empty());
         let table = LakeTable::open(state, self.0, location, &command.options).await?;
         table.into_provider(declared, command.definition.clone())
     }
+}
+
+impl TableProviderFactory for LakeTableFactory {
+    forward!(create => LakeTableFactory::create_table);
 }
 
 pub(crate) fn is_unbounded(command: &CreateExternalTable) -> bool {
