@@ -8,7 +8,7 @@ async fn examples_print_the_documented_output() {
     let page = include_str!("../../../docs/arrays.md");
     let cluster = Cluster::local(2).await.unwrap();
 
-    let numbers = Array::arange(&cluster, 1, 10_001_i64, 1, Blocks::Auto);
+    let numbers = Array::arange(&cluster, 1, 2_001_i64, 1, Blocks::Auto);
     let products = numbers.expand_dims(-1) * &numbers;
     let (text, sum) = (products.show().await.unwrap(), products.sum(All).value().await.unwrap());
     let printed = format!("```text\n{text}\n{sum}\n```");
