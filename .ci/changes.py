@@ -28,31 +28,43 @@ def git(*arguments: str) -> str | None:
     return result.stdout.strip() if result.returncode == 0 else None
 
 
-def due_steps(rotating: Sequence[Step], base: str | None) -> dict[Step, str]:
+def due_steps(rotating: Sequence[Step], base: str | None, cache: Path | None) -> dict[Step, str]:
     """The steps that the change since `base` has to run, each with the reason."""
+    reasons = {step: find_reason(step, step_base(step, base, cache)) for step in rotating}
+    return {step: reason for step, reason in reasons.items() if reason}
+
+
+def find_reason(step: Step, base: str | None) -> str | None:
+    if step.turn == current_turn():
+        return f"it is turn {step.turn}"
     if base is None:
-        return dict.fromkeys(rotating, "the base is unknown: see STARLING_CI_BASE in CONTRIBUTING.md")
-    turns, commands = turns_since(base), commands_at(base)
-    due = {}
-    for step in rotating:
-        if step.turn in turns:
-            due[step] = f"it is turn {step.turn}"
-        elif have_changed(step.paths, base):
-            due[step] = f"its paths have changed since {base}"
-        elif step.command != commands.get(step.name):
-            due[step] = f"its command has changed since {base}"
-    return due
+        return "the base is unknown: see STARLING_CI_BASE in CONTRIBUTING.md"
+    if step.turn in turns_since(base):
+        return f"turn {step.turn} has come since {base}"
+    if have_changed(step.paths, base):
+        return f"its paths have changed since {base}"
+    if step.command != commands_at(base).get(step.name):
+        return f"its command has changed since {base}"
+    return None
+
+
+def current_turn() -> int:
+    return int(os.environ.get("STARLING_CI_TURN") or TURNS[count_pauses("HEAD") % len(TURNS)])
 
 
 def turns_since(base: str) -> set[int]:
-    """The turns of HEAD and of the other commits after `base`."""
-    first, last = count_pauses(base) + 1, count_pauses("HEAD")
-    return {TURNS[count % len(TURNS)] for count in (*range(first, last), last)}
+    """The turns that have begun after `base`."""
+    return {TURNS[count % len(TURNS)] for count in range(count_pauses(base) + 1, count_pauses("HEAD") + 1)}
 
 
 def count_pauses(commit: str) -> int:
+    return len(times_before_pauses(commit))
+
+
+def times_before_pauses(commit: str) -> list[int]:
+    """The times of the ancestors that a pause follows, the newest first."""
     times = map(int, (git("log", "--first-parent", "--format=%ct", commit) or "").split())
-    return sum(later - earlier >= PAUSE_SECONDS for later, earlier in pairwise(times))
+    return [earlier for later, earlier in pairwise(times) if later - earlier >= PAUSE_SECONDS]
 
 
 def have_changed(paths: Sequence[str], base: str) -> bool:
@@ -71,14 +83,15 @@ def find_base(cache: Path | None) -> str | None:
     """The commit before the change, or None if the clone has none or is shallow.
 
     In order of preference: STARLING_CI_BASE, the one that `record_base` has left in the cache, the merge base with
-    `origin/main`, or the newest commit that is at least three hours older than HEAD.
+    `origin/main`, or the newest commit before a pause that is at least three hours older than HEAD.
     """
     if git("rev-parse", "--is-shallow-repository") != "false":
         return None
     base = os.environ.get("STARLING_CI_BASE") or recorded_base(cache)
     if base is None and (base := git("merge-base", "HEAD", "origin/main")) in (None, git("rev-parse", "HEAD")):
-        head_time = int(git("log", "-1", "--format=%ct") or 0)
-        base = git("rev-list", "-1", "--first-parent", f"--before=@{head_time - RECENT_SECONDS}", "HEAD")
+        latest = int(git("log", "-1", "--format=%ct") or 0) - RECENT_SECONDS
+        base_time = next((time for time in times_before_pauses("HEAD") if time <= latest), None)
+        base = git("rev-list", "-1", "--first-parent", f"--before=@{base_time}", "HEAD") if base_time else None
     return git("rev-parse", "--short", "--verify", f"{base}^{{commit}}") if base else None
 
 
@@ -89,10 +102,29 @@ def recorded_base(cache: Path | None) -> str | None:
 
 
 def record_base(cache: Path | None, commit: str | None) -> None:
-    """Makes this commit the base of the next run."""
-    if cache and commit:
+    """Makes this commit the base of the next run. A run with a chosen base or turn may omit steps that are due."""
+    if cache and commit and not (os.environ.get("STARLING_CI_BASE") or os.environ.get("STARLING_CI_TURN")):
         with contextlib.suppress(OSError):
             (cache / "last-passed").write_text(commit)
+
+
+def step_base(step: Step, base: str | None, cache: Path | None) -> str | None:
+    """The commit at which the step last passed, if that lies between `base` and HEAD. Otherwise `base`."""
+    with contextlib.suppress(OSError, ValueError):
+        passed = cache and (cache / f"last-passed-{step.name}").read_text()
+        if base and passed and is_ancestor(base, passed) and is_ancestor(passed, "HEAD"):
+            return git("rev-parse", "--short", passed)
+    return base
+
+
+def is_ancestor(earlier: str, later: str) -> bool:
+    return git("merge-base", "--is-ancestor", earlier, later) is not None
+
+
+def record_pass(cache: Path | None, step: Step, commit: str | None) -> None:
+    if cache and commit:
+        with contextlib.suppress(OSError):
+            (cache / f"last-passed-{step.name}").write_text(commit)
 
 
 def clean_head() -> str | None:

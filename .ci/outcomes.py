@@ -54,6 +54,11 @@ class Outcome(NamedTuple):
     def verdict(self) -> str:
         return "FAILED" if self.has_failed else "skipped" if set(self.counts) == {"skipped"} else "passed"
 
+    @property
+    def is_complete(self) -> bool:
+        """True if the step has passed with no skip that would fail CI."""
+        return not self.has_failed and {skip.need for skip in self.skips} <= allowed_needs()
+
     def __str__(self) -> str:
         return f"{self.verdict} ({format_counts(self.counts)})" if self.counts else self.verdict
 

@@ -7,7 +7,7 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 
 from outcomes import Outcome, Timing, read_outcome
@@ -17,6 +17,8 @@ ROOT = Path(__file__).resolve().parent.parent
 LOGS = ROOT / "target" / "logs"
 FAILED_LINES_MAX = 300
 POLL_SECONDS = 0.1
+DEFER_AFTER_SECONDS = 60 * 60
+"""Keeps a run on a slow machine without a cache within the 90 minutes that CI allows."""
 
 
 class RunningStep:
@@ -89,12 +91,18 @@ def steps_to_start(ready: Sequence[Step], running: Sequence[Step]) -> list[Step]
     return starting
 
 
-def run_steps(steps: Sequence[Step]) -> list[Outcome]:
-    """Runs the steps, earlier ones first. A step has no outcome if one that it needs has failed."""
+def run_steps(steps: Sequence[Step], deferrable: Collection[Step] = ()) -> list[Outcome]:
+    """Runs the steps, earlier ones first.
+
+    A step has no outcome if one that it needs has failed, or if it is deferrable and has not started by the deadline.
+    """
+    deadline = time.monotonic() + DEFER_AFTER_SECONDS
     waiting, running, outcomes = list(steps), list[RunningStep](), list[Outcome]()
     not_passed = {step.name for step in steps}
     try:
         while True:
+            if time.monotonic() >= deadline:
+                waiting = [step for step in waiting if step not in deferrable]
             ready = [step for step in waiting if not_passed.isdisjoint(step.needs)]
             for step in steps_to_start(ready, [each.step for each in running]):
                 waiting.remove(step)

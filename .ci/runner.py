@@ -17,7 +17,7 @@ import changes
 import times
 from outcomes import print_left_out, print_summary
 from pool import LOGS, ROOT, run_steps
-from steps import BASE, BUSY_CORES, ON_REQUEST, PACKAGES, REGULAR, ROTATING, STEPS, Step
+from steps import BASE, BUSY_CORES, ON_REQUEST, PACKAGES, REGULAR, ROTATING, STEPS, TURNS, Step
 
 CACHE = ROOT / ".ci/cache"
 
@@ -36,7 +36,7 @@ def parse_options() -> argparse.Namespace:
     mode.add_argument("--only", nargs="+", metavar="STEP", help="run these steps, on the builds that are there")
     mode.add_argument("--plan", action="store_true", help="print what --ci would run, why, and for how long")
     mode.add_argument("--list", action="store_true", help="list the steps")
-    mode.add_argument("--record", nargs="*", metavar="STEP", help="copy the latest times of steps to .ci/times.tsv")
+    mode.add_argument("--record", nargs="+", metavar="STEP", help="copy the latest times of steps to .ci/times.tsv")
     mode.add_argument("--doc", action="store_true", help="run the examples in Rust's documentation")
     mode.add_argument("--no-doc", action="store_true", help="run all other Rust tests")
     options, extra_args = parser.parse_known_args()
@@ -48,6 +48,8 @@ def parse_options() -> argparse.Namespace:
     options.is_plain = not (modes or extra_args)
     is_rust = extra_args or options.doc or options.no_doc
     options.rust_command = is_rust and shlex.join([".ci/rust-tests", "doc" if options.doc else "all", *extra_args])
+    if os.environ.get("STARLING_CI_TURN", "") not in ("", *map(str, TURNS)):
+        parser.error(f"STARLING_CI_TURN must be one of {TURNS}")
     if unknown := set(options.only or options.record or ()) - {step.name for step in STEPS}:
         parser.error(f"there is no step {', '.join(sorted(unknown))}: ./test --list has the names")
     return options
@@ -58,11 +60,11 @@ def find_cache() -> Path | None:
     return Path(entries).parent if entries else None
 
 
-def plan_ci(base: str | None) -> tuple[dict[Step, str], dict[str, list[Step]]]:
+def plan_ci(cache: Path | None) -> tuple[dict[Step, str], dict[str, list[Step]]]:
     """Returns the steps to run with their reasons, and the omitted steps grouped by reason."""
-    selected = dict.fromkeys(BASE + REGULAR, "always") | changes.due_steps(ROTATING, base)
+    selected = dict.fromkeys(BASE + REGULAR, "always") | changes.due_steps(ROTATING, changes.find_base(cache), cache)
     return selected, {
-        f"it is not their turn, and their paths are as in {base}": [step for step in ROTATING if step not in selected],
+        "it is not their turn, and their paths are unchanged": [step for step in ROTATING if step not in selected],
         "only ./test --all runs them": ON_REQUEST,
     }
 
@@ -75,49 +77,56 @@ def print_plan(selected: Mapping[Step, str]) -> None:
 
 def record_times(names: Sequence[str]) -> None:
     latest = times.read(times.LATEST)
-    if not latest or not latest.keys() >= set(names):
+    if not latest.keys() >= set(names):
         sys.exit(f"error: {times.LATEST} lacks these times: run the steps first")
-    times.update(times.COMMITTED, {name: latest[name] for name in names or latest})
+    times.update(times.COMMITTED, {name: latest[name] for name in names})
 
 
-def run(selected: Sequence[Step], left_out: Mapping[str, Sequence[Step]]) -> bool:
-    """Returns whether the steps have passed."""
-    started = time.monotonic()
-    outcomes = run_steps(times.longest_first(selected))
+def run(
+    selected: Sequence[Step], left_out: Mapping[str, Sequence[Step]], cache: Path | None, is_planned: bool = False
+) -> bool:
+    """Returns whether the steps have passed, and records that. A planned run may defer the steps of other turns."""
+    started, head, turn = time.monotonic(), changes.clean_head(), changes.current_turn()
+    deferrable = [step for step in selected if is_planned and step.turn not in (None, turn)]
+    outcomes = run_steps(sorted(times.longest_first(selected), key=deferrable.__contains__), deferrable)
     times.update(times.LATEST, {each.step.name: each.timing for each in outcomes if each.verdict == "passed"})
-    finished = [outcome.step for outcome in outcomes]
-    blocked = {"a step that they need has failed": [step for step in selected if step not in finished]}
-    return print_summary(outcomes, {**left_out, **blocked}, time.monotonic() - started)
+    if head != changes.clean_head():
+        head = None
+    for outcome in outcomes:
+        if outcome.step.turn and outcome.is_complete:
+            changes.record_pass(cache, outcome.step, head)
+    unstarted = [step for step in selected if step not in [outcome.step for outcome in outcomes]]
+    reasons = {
+        "a step that they need has failed": [step for step in unstarted if step not in deferrable],
+        "they could not start in time, and stay due": [step for step in unstarted if step in deferrable],
+    }
+    has_passed = print_summary(outcomes, {**left_out, **reasons}, time.monotonic() - started)
+    if is_planned and not unstarted and all(outcome.is_complete for outcome in outcomes):
+        changes.record_base(cache, head)
+    return has_passed
 
 
 def run_selection(options: argparse.Namespace, cache: Path | None) -> bool:
     if options.is_plain:
         print("From nothing this takes 10 to 15 minutes on 2 cores. It builds in target/.")
         print("Cargo and pip keep their downloads in your home folder.")
-        return run(BASE, {"./test --all runs them": [step for step in STEPS if step not in BASE]})
+        return run(BASE, {"./test --all runs them": [step for step in STEPS if step not in BASE]}, cache)
     if command := options.rust_command:
-        return run([Step("rust", f"{command}, with its output in {LOGS}/rust.log", command)], {})
+        return run([Step("rust", f"{command}, with its output in {LOGS}/rust.log", command)], {}, cache)
     if options.only:
-        return run([step for step in STEPS if step.name in options.only], {})
+        return run([step for step in STEPS if step.name in options.only], {}, cache)
     if not shutil.which("cargo-nextest") or not shutil.which("c++"):
         sys.exit("error: these steps need a C++ compiler, and `cargo install --locked cargo-nextest`")
-    head = changes.clean_head()
     if options.all:
         print("This takes hours on 2 cores. As root, some steps install Debian's packages, and say so.")
-        has_passed = run(STEPS, {})
-    else:
-        base = changes.find_base(cache)
-        # If this run fails, the same steps are still due however late the fix comes.
-        changes.record_base(cache, base)
-        selected, left_out = plan_ci(base)
-        if options.rest:
-            selected = {step: reason for step, reason in selected.items() if step not in BASE or step.name in PACKAGES}
-        print_plan(selected)
-        has_passed = run(list(selected), left_out)
-    # Elsewhere a step may have passed by a skip.
-    if has_passed and os.environ.get("CI"):
-        changes.record_base(cache, head)
-    return has_passed
+        return run(STEPS, {}, cache)
+    # If this run fails, the same steps are still due however late the fix comes.
+    changes.record_base(cache, changes.find_base(cache))
+    selected, left_out = plan_ci(cache)
+    if options.rest:
+        selected = {step: reason for step, reason in selected.items() if step not in BASE or step.name in PACKAGES}
+    print_plan(selected)
+    return run(list(selected), left_out, cache, is_planned=True)
 
 
 def run_with_cache(options: argparse.Namespace) -> bool:
@@ -140,10 +149,10 @@ def main() -> int:
     if options.list:
         print(*(f"{step.name:20} {step.purpose}" for step in STEPS), sep="\n")
     elif options.plan:
-        selected, left_out = plan_ci(changes.find_base(find_cache()))
+        selected, left_out = plan_ci(find_cache())
         print_plan(selected)
         print_left_out(left_out)
-    elif options.record is not None:
+    elif options.record:
         record_times(options.record)
     else:
         for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT):

@@ -48,6 +48,7 @@ PACKAGES = ("python-packages",)
 MINIMAL = ("minimal-build", *PACKAGES)
 FULL = ("full-build", *PACKAGES)
 CARGO = ("cargo",)
+SHARDS = (1, 2, 3, 4)
 
 
 def build(name: str, purpose: str, command: str, budget: int, *needs: str) -> Step:
@@ -63,11 +64,11 @@ BASE = [
         Step(
             f"python-{shard}",
             "a part of the Python package's tests, on real nodes",
-            f"{ON_MINIMAL} {PYTEST} --shard {shard}/4",
+            f"{ON_MINIMAL} {PYTEST} --shard {shard}/{len(SHARDS)}",
             budget,
             MINIMAL,
         )
-        for shard, budget in enumerate((69, 149, 99, 79), 1)
+        for shard, budget in zip(SHARDS, (69, 149, 99, 79), strict=True)
     ),
     # Clusters with timers have the machine to themselves.
     Step("rust-base", "the Rust crates of the minimal program", ".ci/rust-tests base", 169, ("base-build",), ALONE),
@@ -110,17 +111,17 @@ REGULAR = [
         "RUSTDOC=$PWD/.ci/rustdoc .ci/rust-tests doc",
         budget=149,
         needs=FULL,
-        can_yield=True,
+        locks=CARGO,
     ),
     *(
         Step(
             f"python-full-{shard}",
             "a part of Python's tests of SQL and of random faults",
-            f"{ON_FULL} {PYTEST} --shard {shard}/4 -m full_program --ignore tests/test_leaving.py",
+            f"{ON_FULL} {PYTEST} --shard {shard}/{len(SHARDS)} -m full_program --ignore tests/test_leaving.py",
             budget,
             FULL,
         )
-        for shard, budget in enumerate((218, 181, 180, 218), 1)
+        for shard, budget in zip(SHARDS, (218, 181, 180, 218), strict=True)
     ),
     Step(
         "promises",
@@ -146,13 +147,12 @@ REGULAR = [
 ROTATING = [
     Step(
         "installs",
-        "installs from an sdist, a wheel and a git URL",
+        "installs from the wheel of an sdist, and from a git URL",
         f"{AS_USER} deploy/wheel/installs",
         budget=280,
         needs=FULL,
         load=COMPILING,
         locks=CARGO,
-        can_yield=True,
         turn=2,
         paths=("deploy/wheel/installs", "python/program", "python/pyproject.toml"),
     ),
@@ -221,7 +221,11 @@ ROTATING = [
         budget=120,
         needs=FULL,
         turn=1,
-        paths=("python/tests/dask_suites.py", "python/tests/dask_plugin.py", "python/tests/native_plugin.py"),
+        paths=(
+            "python/tests/dask_suites.py",
+            "python/tests/*_plugin.py",
+            *(f"python/tests/test_{name}.py" for name in ("dask", "datasets", "library_calls")),
+        ),
     ),
     Step(
         "upstream",
@@ -230,7 +234,7 @@ ROTATING = [
         budget=198,
         needs=FULL,
         turn=3,
-        paths=("python/upstream",),
+        paths=("python/upstream", "python/tests/resume_stores.py"),
     ),
     Step(
         "libraries",

@@ -16,6 +16,7 @@ def commit(monkeypatch, tmp_path):
     """Commits a change of a file, some minutes after the last commit. The history begins with the steps."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("STARLING_CI_BASE", raising=False)
+    monkeypatch.delenv("STARLING_CI_TURN", raising=False)
     now = 1_800_000_000
 
     def commit(minutes, name="other", text=None):
@@ -33,7 +34,7 @@ def commit(monkeypatch, tmp_path):
 
 
 def due(cache=None, steps=ROTATING):
-    return {step.turn for step in changes.due_steps(steps, changes.find_base(cache))}
+    return {step.turn for step in changes.due_steps(steps, changes.find_base(cache), cache)}
 
 
 def test_landings_take_turns_without_a_cache(commit):
@@ -75,6 +76,36 @@ def test_a_step_stays_due_until_a_run_passes(commit):
     assert due(cache) == {1, 2, 3}
     changes.record_base(cache, changes.clean_head())
     assert due(cache) == {3}
+
+
+def test_a_step_that_has_passed_is_due_again_only_after_a_further_change(commit):
+    cache = Path(".git")
+    commit(240, "folder-1/code")
+    changes.record_pass(cache, ROTATING[0], changes.clean_head())
+    commit(1)
+    assert due(cache) == {2}
+    commit(1, "folder-1/code")
+    assert due(cache) == {1, 2}
+    changes.record_pass(cache, ROTATING[0], changes.clean_head())
+    changes.git("reset", "--hard", "HEAD~")
+    assert due(cache) == {1, 2}
+
+
+def test_a_long_change_keeps_its_first_commits(commit):
+    commit(240, "folder-1/code")
+    for _ in range(10):
+        commit(25)
+    assert due() == {1, 2}
+
+
+def test_a_chosen_base_does_not_outlast_its_run(commit, monkeypatch):
+    cache = Path(".git")
+    commit(240, "folder-1/code")
+    with monkeypatch.context() as patch:
+        patch.setenv("STARLING_CI_BASE", "HEAD")
+        assert due(cache) == {2}
+        changes.record_base(cache, changes.clean_head())
+    assert due(cache) == {1, 2}
 
 
 def test_a_shallow_clone_runs_every_step(commit, monkeypatch):

@@ -32,6 +32,7 @@ def test_a_skip_is_listed_and_fails_only_ci(
 ) -> None:
     outcomes = run(Step("ssh", "", SKIP))
     assert outcomes[0].counts == {"skipped": 1}
+    assert not outcomes[0].is_complete
     assert print_summary(outcomes, {}, 0)
     assert "sshd: 1 x no server" in capsys.readouterr().out
     monkeypatch.setenv("CI", "true")
@@ -57,6 +58,13 @@ def test_a_failure_stops_only_the_steps_that_need_it() -> None:
         Step("e", "", "true", needs=("d",)),
     )
     assert {outcome.step.name: outcome.has_failed for outcome in outcomes} == {"a": True, "d": False, "e": False}
+
+
+def test_only_deferrable_steps_are_left_out_after_the_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+    steps = [Step("regular", "", "true"), Step("other-turn", "", "true")]
+    assert len(pool.run_steps(steps, steps[1:])) == 2
+    monkeypatch.setattr(pool, "DEFER_AFTER_SECONDS", 0)
+    assert [outcome.step for outcome in pool.run_steps(steps, steps[1:])] == steps[:1]
 
 
 def test_steps_run_side_by_side(tmp_path: Path) -> None:

@@ -26,7 +26,7 @@ def update(path: Path, timings: Mapping[str, Timing]) -> None:
 
 
 def longest_first(steps: Sequence[Step]) -> list[Step]:
-    """Orders the steps so that short ones fill the end of a run. Those that others must wait for come first."""
+    """Orders the steps so that short ones fill the end of a run. Those that hold up others come first."""
     seconds = {name: timing.wall for name, timing in read(COMMITTED).items()}
     needed = {name for step in steps for name in step.needs}
-    return sorted(steps, key=lambda step: (step.name not in needed, step.load != ALONE, -seconds.get(step.name, 0)))
+    return sorted(steps, key=lambda step: (step.load != ALONE, step.name not in needed, -seconds.get(step.name, 0)))
