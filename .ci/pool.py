@@ -55,7 +55,8 @@ class RunningStep:
         log = self.log.read_text(errors="replace")
         outcome = read_outcome(self.step, self.process.returncode, timing, log, self.skips.read_text())
         if outcome.has_failed:
-            print(*log.splitlines()[-FAILED_LINES_MAX:], f"The whole output is in {self.log}", sep="\n")
+            lines = [line for line in log.splitlines() if not line.lstrip().startswith("PASS [")]
+            print(*lines[-FAILED_LINES_MAX:], f"The whole output is in {self.log}", sep="\n")
         print(f"{time.strftime('%T')} {self.step.name}: {outcome} after {timing.wall:.0f} s", flush=True)
         return outcome
 

@@ -318,8 +318,9 @@ async fn an_actor_is_restored_on_another_node_after_node_loss() {
     assert_eq!(with_timeout(counter.send(Add(11))).await, Ok(111));
     // A node that leaves hands over a last snapshot of its actors.
     with_timeout(nodes.remove(2).shutdown()).await;
-    assert_eq!(with_timeout(saved.send(Add(0))).await, Ok(111));
-    assert_eq!(with_timeout(counter.send(Add(0))).await, Ok(100), "recreated from its arguments");
+    // A message can still take the link to the node that has left, and then fails with `NodeLost`.
+    assert_eq!(eventually(async || saved.send(Add(0)).await.ok()).await, 111);
+    assert_eq!(eventually(async || counter.send(Add(0)).await.ok()).await, 100, "recreated from its arguments");
     assert_ne!(saved.node(), host_id);
     // After a sudden loss the actor restarts from its latest snapshot.
     let host_id = saved.node();
