@@ -17,7 +17,7 @@ ROOT = Path(__file__).resolve().parent.parent
 LOGS = ROOT / "target" / "logs"
 FAILED_LINES_MAX = 300
 POLL_SECONDS = 0.1
-DEFER_AFTER_SECONDS = 60 * 60
+DEFER_AFTER_SECONDS = 55 * 60
 """Keeps a run on a slow machine without a cache within the 90 minutes that CI allows."""
 
 
