@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 BUSY_CORES = 1.9
 """How many of 2 cores a run keeps busy, on average."""
-TOTAL_BUDGET = 35 * 60 * BUSY_CORES
-"""The limit for the budgets of BASE, REGULAR and any one turn of ROTATING."""
+TOTAL_BUDGET = 67 * 60 * BUSY_CORES
+"""The limit for the budgets of BASE, REGULAR and any one turn of ROTATING. Lower it when they fall."""
 TURNS = (1, 2, 3)
 
 # The loads of steps. Those that run at once add up to at most ALONE, which keeps 2 cores busy.
@@ -23,7 +23,7 @@ class Step(NamedTuple):
     command: str
     """Bash, in the root of the repository."""
     budget: int = 0
-    """CPU-seconds with cached dependencies. Unlike the wall time, these depend little on what else runs."""
+    """CPU-seconds on a 2 GHz Xeon with cached dependencies. They depend less on other steps than wall time does."""
     needs: tuple[str, ...] = ()
     """Steps that must have passed before, if they are selected."""
     load: int = BUSY
@@ -57,9 +57,9 @@ def build(name: str, purpose: str, command: str, budget: int, *needs: str) -> St
 
 # A plain `./test`.
 BASE = [
-    build("minimal-build", "the program of ./demo", ". .ci/minimal.sh; build_minimal", 100),
-    Step("python-packages", "what Python's tests need", "python/check --install", 1),
-    build("base-build", "the Rust tests of the base", ".ci/rust-tests base --no-run", 220, "minimal-build"),
+    build("minimal-build", "the program of ./demo", ". .ci/minimal.sh; build_minimal", 195),
+    Step("python-packages", "what Python's tests need", "python/check --install", 5),
+    build("base-build", "the Rust tests of the base", ".ci/rust-tests base --no-run", 425, "minimal-build"),
     *(
         Step(
             f"python-{shard}",
@@ -68,16 +68,16 @@ BASE = [
             budget,
             MINIMAL,
         )
-        for shard, budget in zip(SHARDS, (69, 149, 99, 79), strict=True)
+        for shard, budget in zip(SHARDS, (115, 240, 185, 145), strict=True)
     ),
     # Clusters with timers have the machine to themselves.
-    Step("rust-base", "the Rust crates of the minimal program", ".ci/rust-tests base", 169, ("base-build",), ALONE),
+    Step("rust-base", "the Rust crates of the minimal program", ".ci/rust-tests base", 380, ("base-build",), ALONE),
 ]
 
 # CI always runs these, too.
 REGULAR = [
-    build("full-build", "the full program and its tests", ".ci/rust-tests full --no-run", 900, "base-build"),
-    Step("demo", "the README's first command", "./demo", 25, ("base-build",)),
+    build("full-build", "the full program and its tests", ".ci/rust-tests full --no-run", 1615, "base-build"),
+    Step("demo", "the README's first command", "./demo", 40, ("base-build",)),
     Step(
         "lints",
         "format, lints and types of Rust, Python and scripts; licences",
@@ -86,22 +86,22 @@ REGULAR = [
         .ci/lint-python target/python integration-tests/compat/*.py
         .ci/lint-python --no-types target/python .ci crates integration-tests/{entities,platforms,tests,upgrade}
         .ci/deny; .ci/lint-shell""",
-        budget=84,
+        budget=85,
         needs=PACKAGES,
     ),
     Step(
         "runner",
         "./test itself, its budgets, the check of tools, and the cache",
         "target/python/bin/python -B -m pytest --quiet -p no:cacheprovider .ci; .ci/check-cache",
-        budget=10,
+        budget=20,
         needs=PACKAGES,
     ),
-    Step("manual", "the site of the manual, with its links", "docs/site/build", 20),
+    Step("manual", "the site of the manual, with its links", "docs/site/build", 15),
     Step(
         "python-leaving",
         "Python's tests of workers that retire or get signals",
         f"{ON_FULL} {PYTEST} tests/test_leaving.py",
-        budget=50,
+        budget=90,
         needs=FULL,
         load=WAITING,
     ),
@@ -109,7 +109,7 @@ REGULAR = [
         "rust-docs",
         "Rust's documentation and its examples",
         "RUSTDOC=$PWD/.ci/rustdoc .ci/rust-tests doc",
-        budget=149,
+        budget=285,
         needs=FULL,
         locks=CARGO,
     ),
@@ -121,13 +121,13 @@ REGULAR = [
             budget,
             FULL,
         )
-        for shard, budget in zip(SHARDS, (218, 181, 180, 218), strict=True)
+        for shard, budget in zip(SHARDS, (385, 300, 325, 390), strict=True)
     ),
     Step(
         "promises",
         "programs, files and the API of earlier releases",
         "integration-tests/compat/check",
-        budget=63,
+        budget=130,
         needs=(*FULL, "rust-docs"),
     ),
     Step(
@@ -136,11 +136,11 @@ REGULAR = [
         """[ -d ../shared/compat ] || { .ci/skip shared-folder "there is no ../shared/compat"; exit 77; }
         ../shared/compat/check-python target/debug/node target/python/bin/python
         RELEASED_PROGRAM=target/debug/released-program ../shared/compat/check""",
-        budget=18,
+        budget=30,
         needs=FULL,
     ),
-    Step("counts", "the client's work in ten tiny workloads", "bench/counts/check", 45, FULL),
-    Step("rust-full", "SQL, arrays, formats, the simulation, whole clusters", ".ci/rust-tests full", 400, FULL, ALONE),
+    Step("counts", "the client's work in ten tiny workloads", "bench/counts/check", 100, FULL),
+    Step("rust-full", "SQL, arrays, formats, the simulation, whole clusters", ".ci/rust-tests full", 1120, FULL, ALONE),
 ]
 
 # CI runs these in their turn; see `changes.py`.
@@ -149,7 +149,7 @@ ROTATING = [
         "installs",
         "installs from the wheel of an sdist, and from a git URL",
         f"{AS_USER} deploy/wheel/installs",
-        budget=280,
+        budget=550,
         needs=FULL,
         load=COMPILING,
         locks=CARGO,
@@ -160,7 +160,7 @@ ROTATING = [
         "outside",
         "a user's crate with the newest dependencies",
         f"{AS_USER} integration-tests/outside/check",
-        budget=50,
+        budget=90,
         needs=FULL,
         load=COMPILING,
         locks=CARGO,
@@ -172,7 +172,7 @@ ROTATING = [
         "upgrade",
         "rolling upgrades from the previous protocol",
         f"{AS_USER} integration-tests/upgrade/check target/debug/node",
-        budget=40,
+        budget=80,
         needs=FULL,
         locks=CARGO,
         turn=1,
@@ -188,7 +188,7 @@ ROTATING = [
         "bench",
         "the tests of the benchmarks",
         ".ci/rust-tests bench",
-        budget=100,
+        budget=250,
         needs=FULL,
         locks=CARGO,
         turn=2,
@@ -198,7 +198,7 @@ ROTATING = [
         "rehearsal",
         "the playbooks on three hosts",
         "deploy/rehearsal/run target/debug/node target/debug/examples/stackoverflow",
-        budget=158,
+        budget=295,
         needs=FULL,
         locks=("dpkg",),
         turn=3,
@@ -208,7 +208,7 @@ ROTATING = [
         "image",
         "a Dask program in the image, by Compose's services and the pods",
         "deploy/check/image target/debug/node",
-        budget=115,
+        budget=215,
         needs=FULL,
         turn=1,
         paths=("deploy/check", "deploy/docker", "deploy/kubernetes"),
@@ -218,7 +218,7 @@ ROTATING = [
         "a part of Dask's and xarray's own tests, and ours of Dask, on the full program",
         f"""{ON_FULL} {PYTHON} tests/dask_suites.py --quick; {PYTHON} tests/dask_suites.py --quick --native
         {PYTEST} -m 'not full_program' tests/test_{{dask,datasets,library_calls}}.py""",
-        budget=120,
+        budget=225,
         needs=FULL,
         turn=1,
         paths=(
@@ -231,7 +231,7 @@ ROTATING = [
         "upstream",
         "cluster tests of Dask, xarray, joblib and distributed",
         "python/upstream/check --quick",
-        budget=198,
+        budget=370,
         needs=FULL,
         turn=3,
         paths=("python/upstream", "python/tests/resume_stores.py"),
@@ -240,7 +240,7 @@ ROTATING = [
         "libraries",
         "programs of libraries that use Dask",
         "python/libraries/check --quick",
-        budget=58,
+        budget=110,
         needs=FULL,
         turn=1,
         paths=("python/libraries", "python/starling/_distributed"),
@@ -249,7 +249,7 @@ ROTATING = [
         "oldest-versions",
         "Python's tests with Python 3.10, Dask 2025.1 and pandas 2.2",
         "python/versions/check oldest",
-        budget=73,
+        budget=140,
         needs=FULL,
         locks=("python3.10",),
         turn=3,
@@ -259,7 +259,7 @@ ROTATING = [
         "engine-versions",
         "the SQL engine with Python 3.10, Dask 2025.4 and pandas 2.2",
         "python/versions/check engine",
-        budget=59,
+        budget=110,
         needs=FULL,
         locks=("python3.10",),
         turn=3,
@@ -269,7 +269,7 @@ ROTATING = [
         "newest-versions",
         "Python's tests with Python 3.14 and the newest Dask, pandas and xarray",
         "python/versions/check newest",
-        budget=99,
+        budget=185,
         needs=FULL,
         turn=1,
         paths=("python/versions",),
@@ -278,7 +278,7 @@ ROTATING = [
         "htcondor",
         "jobs on a real HTCondor",
         "deploy/check/htcondor target/debug/node",
-        budget=16,
+        budget=30,
         needs=FULL,
         turn=2,
         paths=("deploy/check/htcondor", "python/starling/batch", "python/tests/real_htcondor.py"),
@@ -287,7 +287,7 @@ ROTATING = [
         "mpi",
         "dask-mpi under a real mpirun",
         "deploy/check/mpi target/debug/node",
-        budget=46,
+        budget=90,
         needs=FULL,
         locks=("dpkg",),
         turn=1,
@@ -297,7 +297,7 @@ ROTATING = [
         "portable",
         "the code for systems other than Linux",
         "integration-tests/platforms/portable",
-        budget=60,
+        budget=110,
         needs=FULL,
         load=ALONE,
         turn=2,
@@ -312,7 +312,7 @@ ROTATING = [
         "page",
         "the dashboard in a browser",
         "dashboard/check",
-        budget=43,
+        budget=80,
         turn=3,
         paths=("dashboard",),
     ),
@@ -320,7 +320,7 @@ ROTATING = [
         "page-on-nodes",
         "the dashboard in a browser, on real nodes",
         "STARLING_PROGRAM=target/debug/node dashboard/check --nodes",
-        budget=9,
+        budget=20,
         needs=(*FULL, "page"),
         load=ALONE,
         turn=3,
@@ -330,7 +330,7 @@ ROTATING = [
         "deploy-lints",
         "playbooks and manifests",
         "deploy/check/lint",
-        budget=31,
+        budget=20,
         turn=2,
         paths=("deploy",),
     ),

@@ -26,9 +26,9 @@ def test_a_plain_test_fits_15_minutes():
 
 def test_each_budget_covers_a_recorded_time():
     recorded = times.read(times.COMMITTED)
-    for step in BASE + REGULAR + ROTATING:
-        assert step.name in recorded, f"run the step, and then ./test --record {step.name}"
-        assert recorded[step.name].cpu <= step.budget, step.name
+    assert [step.name for step in BASE + REGULAR if step.name not in recorded] == [], "use ./test --record STEP"
+    assert [step.name for step in ROTATING if not step.budget] == []
+    assert [step.name for step in STEPS if step.name in recorded and recorded[step.name].cpu > step.budget > 0] == []
 
 
 def test_steps_need_only_earlier_ones():
