@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import signal
 import subprocess
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from outcomes import Outcome, Timing, read_outcome
@@ -17,8 +18,6 @@ ROOT = Path(__file__).resolve().parent.parent
 LOGS = ROOT / "target" / "logs"
 FAILED_LINES_MAX = 300
 POLL_SECONDS = 0.1
-DEFER_AFTER_SECONDS = 55 * 60
-"""Keeps a run on a slow machine without a cache within the 90 minutes that CI allows."""
 
 
 class RunningStep:
@@ -92,18 +91,17 @@ def steps_to_start(ready: Sequence[Step], running: Sequence[Step]) -> list[Step]
     return starting
 
 
-def run_steps(steps: Sequence[Step], deferrable: Collection[Step] = ()) -> list[Outcome]:
+def run_steps(steps: Sequence[Step], deadlines: Mapping[Step, float]) -> list[Outcome]:
     """Runs the steps, earlier ones first.
 
-    A step has no outcome if one that it needs has failed, or if it is deferrable and has not started by the deadline.
+    A step has no outcome if one that it needs has failed, or if it has not started by its deadline, in seconds.
     """
-    deadline = time.monotonic() + DEFER_AFTER_SECONDS
+    started = time.monotonic()
     waiting, running, outcomes = list(steps), list[RunningStep](), list[Outcome]()
     not_passed = {step.name for step in steps}
     try:
         while True:
-            if time.monotonic() >= deadline:
-                waiting = [step for step in waiting if step not in deferrable]
+            waiting = [step for step in waiting if time.monotonic() - started < deadlines.get(step, math.inf)]
             ready = [step for step in waiting if not_passed.isdisjoint(step.needs)]
             for step in steps_to_start(ready, [each.step for each in running]):
                 waiting.remove(step)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import math
 import os
 import shlex
 import shutil
@@ -20,6 +21,9 @@ from pool import LOGS, ROOT, run_steps
 from steps import BASE, BUSY_CORES, ON_REQUEST, PACKAGES, REGULAR, ROTATING, STEPS, TURNS, Step
 
 CACHE = ROOT / ".ci/cache"
+# No rotating step starts after these seconds, so that a slow run ends within the 90 minutes that CI allows.
+DEADLINE_IN_TURN = 72 * 60
+DEADLINE_OUT_OF_TURN = 55 * 60
 
 
 def parse_options() -> argparse.Namespace:
@@ -85,10 +89,12 @@ def record_times(names: Sequence[str]) -> None:
 def run(
     selected: Sequence[Step], left_out: Mapping[str, Sequence[Step]], cache: Path | None, is_planned: bool = False
 ) -> bool:
-    """Returns whether the steps have passed, and records that. A planned run may defer the steps of other turns."""
+    """Returns whether the steps have passed, and records that. A planned run may defer rotating steps."""
     started, head, turn = time.monotonic(), changes.clean_head(), changes.current_turn()
-    deferrable = [step for step in selected if is_planned and step.turn not in (None, turn)]
-    outcomes = run_steps(sorted(times.longest_first(selected), key=deferrable.__contains__), deferrable)
+    deferrable = [step for step in selected if is_planned and step.turn]
+    deadlines = {step: DEADLINE_IN_TURN if step.turn == turn else DEADLINE_OUT_OF_TURN for step in deferrable}
+    order = sorted(times.longest_first(selected), key=lambda step: -deadlines.get(step, math.inf))
+    outcomes = run_steps(order, deadlines)
     times.update(times.LATEST, {each.step.name: each.timing for each in outcomes if each.verdict == "passed"})
     if head != changes.clean_head():
         head = None

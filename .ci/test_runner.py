@@ -24,7 +24,7 @@ def _logs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 
 
 def run(*steps: Step) -> list[Outcome]:
-    return pool.run_steps(steps)
+    return pool.run_steps(steps, {})
 
 
 def test_a_skip_is_listed_and_fails_only_ci(
@@ -60,11 +60,10 @@ def test_a_failure_stops_only_the_steps_that_need_it() -> None:
     assert {outcome.step.name: outcome.has_failed for outcome in outcomes} == {"a": True, "d": False, "e": False}
 
 
-def test_only_deferrable_steps_are_left_out_after_the_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
-    steps = [Step("regular", "", "true"), Step("other-turn", "", "true")]
-    assert len(pool.run_steps(steps, steps[1:])) == 2
-    monkeypatch.setattr(pool, "DEFER_AFTER_SECONDS", 0)
-    assert [outcome.step for outcome in pool.run_steps(steps, steps[1:])] == steps[:1]
+def test_a_step_does_not_start_after_its_deadline() -> None:
+    regular, early, late = (Step(name, "", "true") for name in ("regular", "early", "late"))
+    outcomes = pool.run_steps([regular, early, late], {early: 3600, late: 0})
+    assert {outcome.step for outcome in outcomes} == {regular, early}
 
 
 def test_steps_run_side_by_side(tmp_path: Path) -> None:
