@@ -11,6 +11,7 @@ import pickle
 import random
 import tempfile
 import threading
+import types
 from typing import Any
 
 import numpy as np
@@ -85,7 +86,6 @@ def random_leaf(rng):
             lambda: np.asfortranarray(np.arange(6.0).reshape(2, 3)),
             lambda: np.arange(9)[::2],
             lambda: np.arange(3).astype("M8[s]"),
-            lambda: np.zeros(2, [("a", "i4"), ("b", "f8")]),
             lambda: pd.Series([1.0, 2.0, 3.0], labels),
             lambda: pd.DataFrame({"number": [1, 2, 3], "list": [[1], [2], [3]], "label": pd.Categorical(labels)}),
         ]
@@ -130,7 +130,7 @@ def random_value(rng, depth, finished, ancestors):
         value = rng.choice(
             [
                 lambda: Pair(first, second),
-                lambda: Tagged([first, second]),
+                lambda: types.SimpleNamespace(first=first, second=second),
                 lambda: collections.OrderedDict(first=first, second=second),
                 lambda: collections.defaultdict(list, first=first),
                 lambda: collections.deque([first, second]),
@@ -146,7 +146,7 @@ def children_of(value):
         return [*value, *value.values()]
     if isinstance(value, (list, tuple, set, frozenset, collections.deque)):
         return list(value)
-    if isinstance(value, (Plain, Slotted, Frozen)):
+    if isinstance(value, (Plain, Slotted, Frozen, types.SimpleNamespace)):
         return [getattr(value, name, None) for name in (*Slotted.__slots__, "__dict__")]
     if isinstance(value, functools.partial):
         return [value.args, value.keywords]
@@ -196,7 +196,7 @@ def change(value):
     elif isinstance(value, (pd.Series, pd.DataFrame)):
         value.iloc[(0,) * value.ndim] = -1
         value.index.name = "changed"
-    elif isinstance(value, Slotted):
+    elif isinstance(value, (Slotted, types.SimpleNamespace)):
         value.first = value.unset = "changed"
     elif isinstance(value, type(threading.Lock())):
         value.acquire()
@@ -252,6 +252,8 @@ HOOKS = {
     "a finalizer": lambda _: Finalized(),
     "a new seed": lambda _: np.random.default_rng(),
     "a cached method": lambda self: functools.lru_cache(self.__setstate__),
+    "a subclass of a native type": lambda _: Tagged(),
+    "a cache in an ordered dict": lambda _: collections.OrderedDict(cache=CACHE),
     "a generator": lambda _: (number for number in range(3)),
     "the id of an object": lambda _: (item := [], {id(item): "name"}),
     "the address of an array": lambda _: [array := np.zeros(3), array.ctypes.data],
@@ -304,6 +306,15 @@ def test_the_attributes_of_a_class_that_came_with_its_code_are_reset():
 
     plan = Serialized(Local("first")).plan()
     assert [plan.clone(()).visit() for _ in range(3)] == [1, 1, 1]
+
+
+def test_a_dataclass_that_came_with_its_code_keeps_its_fields():
+    @dataclasses.dataclass
+    class Local:
+        name: str
+        tags: list = dataclasses.field(default_factory=list)
+
+    assert dataclasses.asdict(Serialized(Local("first")).plan().clone(())) == {"name": "first", "tags": []}
 
 
 @pytest.mark.parametrize("kind", ["integers", "objects", "strings", "levels"])

@@ -97,6 +97,14 @@ def update_step(number: int, update: Callable[[Any, list[Any]], object], items: 
     return step
 
 
+def fill_step(number: int, keys: Items, values: Items) -> Step:
+    def step(clones: list[Any], _: Sequence[Buffer]) -> None:
+        for key, value in zip(keys.resolve(clones), values.resolve(clones), strict=True):
+            clones[number][key] = value
+
+    return step
+
+
 def buffer_step(number: int, build: Callable[[Buffer], Any], piece: int) -> Step:
     def step(clones: list[Any], pieces: Sequence[Buffer]) -> None:
         clones[number] = build(pieces[piece])
@@ -135,26 +143,13 @@ def build_partial(parts: list[Any]) -> Any:
 
 
 def build_reduced(parts: list[Any]) -> Any:
-    """Builds an object from the result of a reducer, in which the items are a list and a dict."""
-    make, args, state, list_items, dict_items, set_state = parts
+    """Builds an object from the result of a reducer."""
+    make, args, state = parts
     value = make(*args)
-    if list_items:
-        value.extend(list_items)
-    if dict_items and type(value).__setitem__ is dict.__setitem__:
-        dict.update(value, dict_items)
-    elif dict_items:
-        for key, item in dict_items.items():
-            value[key] = item
     if state is None:
         return value
-    if set_state is not None:
-        set_state(value, state)
-    elif hasattr(value, "__setstate__"):
+    if hasattr(value, "__setstate__"):
         value.__setstate__(state)
     else:
-        attributes, slots = state if isinstance(state, tuple) else (state, None)
-        if attributes:
-            vars(value).update(attributes)
-        for name, item in (slots or {}).items():
-            setattr(value, name, item)
+        vars(value).update(state)
     return value

@@ -3,15 +3,14 @@
 Containers, functions and plain instances are copied directly, so `__setstate__` does not run again. But such a method
 may have attached an object of the process, such as a sentinel or a cache, or have registered its own object somewhere.
 Reference counts show that: an object with more references than the value explains makes the planner decline. The counts
-are not known for the result of a reducer, which is why only the reducers of libraries are used.
+are not known for the result of a reducer, which is used only for the types that `kinds` lists.
 """
 
 from __future__ import annotations
 
 import builtins
+import collections
 import contextlib
-import copyreg
-import enum
 import functools
 import io
 import itertools
@@ -28,7 +27,7 @@ from typing import Any, Final
 import cloudpickle
 
 from starling._dask_compat import private_members
-from starling._protocol.load_hooks import LOAD_HOOKS, overrides, package_of
+from starling._protocol.load_hooks import LOAD_HOOKS, overrides
 from starling._protocol.wire import Buffer
 from starling._worker.cloning import indexes, kinds, plan
 from starling._worker.cloning.buffers import ArrayLayout, BufferMap, address_of
@@ -38,8 +37,6 @@ from starling._worker.cloning.plan import ClonePlan, Items, Link, Setter
 _OBJECTS_PER_CLOCK_READ: Final = 64
 _SIZE_SAMPLES: Final = 64
 _PLAN_BYTES_PER_OBJECT: Final = 150
-_MAY_RETURN_SINGLETON: Final = ("__reduce__", "__reduce_ex__", "__new__")
-_REDUCED_BY_CLOUDPICKLE: Final = (property, classmethod, staticmethod, types.MappingProxyType)
 _LOCKS: Final = {type(make()): make for make in (threading.Lock, threading.RLock)}
 _NO_ITEMS: Final = Items([], [])
 
@@ -87,12 +84,10 @@ class _Planner:
         self._plan.steps += self._last_steps
         self._check_references()
         if any(overrides(cls, LOAD_HOOKS) for cls in self._kinds):
-            self._check_derived_state()
+            self._check_addresses()
         return self._plan
 
-    def _check_derived_state(self) -> None:
-        if any(map(kinds.is_random_generator, self._kinds)):
-            raise NotClonableError("each load may seed its random generator anew")
+    def _check_addresses(self) -> None:
         addresses = self._array_addresses.union(key for key, number in self._numbers.items() if number is not None)
         if not all(map(addresses.isdisjoint, self._integers)):
             raise NotClonableError("it contains the address of one of its objects")
@@ -141,23 +136,20 @@ class _Planner:
 
     def _is_shared(self, value: Any) -> bool:
         cls = type(value)
-        if self._kind_of(cls) is Kind.SHARED or issubclass(cls, enum.Enum):
+        if self._kind_of(cls) is Kind.SHARED:
             return True
         if issubclass(cls, type):
             self._note_class(value)
             return True
-        if issubclass(cls, types.ModuleType):
-            return sys.modules.get(value.__name__) is value
-        if cls is types.FunctionType:
-            return kinds.is_importable(value, value.__qualname__)
-        if package_of(cls) == "numba":
-            return private_members.is_frozen_ufunc(value)
-        return cls is memoryview and value.readonly and isinstance(value.obj, bytes)
+        return kinds.is_shared_object(value)
 
     def _are_shared(self, items: Collection[Any]) -> bool:
         """A quick test of many items, which may miss some that are shared."""
         classes = set(map(type, items))
         others = [cls for cls in classes if self._kind_of(cls) is not Kind.SHARED]
+        if len(others) == 1 and others[0] in kinds.TYPES_WITH_ZONE:
+            zones = {type(each.tzinfo) for each in items if type(each) is others[0]}
+            others = [cls for cls in zones if self._kind_of(cls) is not Kind.SHARED]
         if others == [tuple]:
             return self._are_shared([item for each in items if type(each) is tuple for item in each])
         if not others and int in classes:
@@ -189,9 +181,9 @@ class _Planner:
             return method
         if cls is getattr(sys.modules.get("numpy"), "ndarray", None):
             return _Planner._add_array
-        if (kind := self._kinds[cls]) is Kind.OPAQUE:
+        if (kind := self._kinds[cls]) is Kind.UNKNOWN:
             raise NotClonableError(f"it contains a {cls.__qualname__}")
-        return _Planner._add_instance if kind is Kind.INSTANCE else _Planner._add_reduced
+        return _METHODS[kind]
 
     # The ways to copy an object.
 
@@ -243,24 +235,30 @@ class _Planner:
 
     # The types.
 
-    def _add_list(self, number: int, value: list[Any], is_counted: bool) -> None:
+    def _add_list(self, number: int, value: list[Any] | collections.deque[Any], is_counted: bool) -> None:
         self._plan.nbytes += sys.getsizeof(value)
-        self._copy(number, list.copy)
+        self._copy(number, type(value).copy)
         if not self._are_shared(value):
             self._link(operator.setitem, number, enumerate(value), is_counted)
 
     def _add_dict(self, number: int, value: dict[Any, Any], is_counted: bool) -> None:
         self._plan.nbytes += sys.getsizeof(value)
-        if self._are_shared(value):
-            self._copy(number, dict.copy)
+        if getattr(value, "__dict__", None):
+            raise NotClonableError(f"its {type(value).__qualname__} has attributes")
+        are_keys_shared = self._are_shared(value)
+        self._copy(number, type(value).copy if are_keys_shared else _empty)
+        if isinstance(value, collections.defaultdict):
+            self._link(setattr, number, [("default_factory", value.default_factory)], is_counted)
+        if are_keys_shared:
             if not self._are_shared(value.values()):
                 self._link(operator.setitem, number, value.items(), is_counted)
             return
-        self._copy(number, _empty)
         values, keys = self._items(value.values(), is_counted), self._complete_items(value, is_counted, True)
-        self._plan.steps.append(
-            lambda clones, _: clones[number].update(zip(keys.resolve(clones), values.resolve(clones), strict=True))
-        )
+        self._plan.steps.append(plan.fill_step(number, keys, values))
+
+    def _add_namespace(self, number: int, value: types.SimpleNamespace, is_counted: bool) -> None:
+        self._copy(number, lambda original: types.SimpleNamespace(**vars(original)))
+        self._link(setattr, number, vars(value).items(), is_counted)
 
     def _add_set(self, number: int, value: set[Any], is_counted: bool) -> None:
         self._plan.nbytes += sys.getsizeof(value)
@@ -275,13 +273,15 @@ class _Planner:
     def _add_immutable_container(self, number: int, value: Collection[Any], is_counted: bool) -> None:
         if self._are_shared(value):
             return self._share(number)
-        is_tuple = type(value) is tuple
+        is_tuple = isinstance(value, tuple)
         items = self._items(value, is_counted) if is_tuple else self._complete_items(value, is_counted, True)
         if not items.numbers:
             return self._share(number)
         if not is_tuple:
             self._check_order(value, items)
-        self._build(number, plan.build_step(number, type(value), items))
+        # The constructor of a subclass may change the items.
+        build = functools.partial(tuple.__new__ if is_tuple else frozenset.__new__, type(value))
+        self._build(number, plan.build_step(number, build, items))
 
     def _check_order(self, value: Collection[Any], items: Items) -> None:
         """Every load of a set has the same order, on which tasks may rely, unless its items are hashed by address."""
@@ -293,7 +293,7 @@ class _Planner:
 
     def _add_instance(self, number: int, value: Any, is_counted: bool) -> None:
         cls = type(value)
-        if weakref.getweakrefcount(value) or (not is_counted and overrides(cls, _MAY_RETURN_SINGLETON)):
+        if weakref.getweakrefcount(value) or (not is_counted and kinds.may_be_singleton(cls)):
             raise NotClonableError(f"the process may refer to its {cls.__qualname__}")
         if (slots := self._slots.get(cls)) is None:
             slots = self._slots[cls] = list(kinds.slots_of(cls))
@@ -340,17 +340,15 @@ class _Planner:
 
     def _add_reduced(self, number: int, value: Any, _: bool) -> None:
         cls = type(value)
-        # A temporary directory, for example, has a finalizer.
-        if package_of(cls) in sys.stdlib_module_names and weakref.getweakrefcount(value):
-            raise NotClonableError(f"the process may refer to its {cls.__qualname__}")
-        reducers = cloudpickle.Pickler.dispatch_table if cls in _REDUCED_BY_CLOUDPICKLE else copyreg.dispatch_table
+        reducers = cloudpickle.Pickler.dispatch_table
         reduced = reducers[cls](value) if cls in reducers else value.__reduce_ex__(5)
         if isinstance(reduced, str):
             if not kinds.is_importable(value, reduced):
                 raise NotClonableError(f"its {cls.__qualname__} cannot be imported")
             return self._share(number)
-        make, args, state, list_items, dict_items, set_state = (*reduced, None, None, None, None)[:6]
-        parts = make, args, state, list_items and list(list_items), dict_items and dict(dict_items), set_state
+        if any(extra is not None for extra in reduced[3:]):
+            raise NotClonableError(f"its {cls.__qualname__} is rebuilt from more than arguments and a state")
+        parts = (*reduced, None)[:3]
         self._build(number, plan.build_step(number, plan.build_reduced, self._complete_items(parts, False)))
         if indexes.is_large_index(value) and all(map(self._are_shared, indexes.object_labels(value))):
             table = indexes.SharedHashTable(value)
@@ -409,14 +407,13 @@ class _Planner:
     def _add_array(self, number: int, value: Any, is_counted: bool) -> None:
         base, holds_objects = value.base, value.dtype.kind == "O"
         is_view = isinstance(base, sys.modules["numpy"].ndarray)
-        is_simple = self._kind_of(type(value.dtype)) is Kind.SHARED
+        if not kinds.is_shared_object(value.dtype):
+            raise NotClonableError(f"it contains an array of {value.dtype}")
         self._array_addresses.add(address := address_of(value))
         found = self._buffers.find(address) if value.size else None
-        if is_view and is_counted and found is None and (holds_objects or not is_simple):
-            raise NotClonableError("it contains a view of objects or records")
-        if not is_simple:
-            self._add_reduced(number, value, is_counted)
-        elif found is not None:
+        if is_view and is_counted and found is None and holds_objects:
+            raise NotClonableError("it contains a view of objects")
+        if found is not None:
             self._use_piece(number, ArrayLayout.of(value, found.offset).view, found.piece)
             if is_view:
                 self._visit(base, False)
@@ -444,9 +441,17 @@ class _Planner:
             self._last_steps.append(plan.update_step(number, lambda array, _: array.setflags(write=False), _NO_ITEMS))
 
 
-_METHODS: Final[dict[type, Callable[[_Planner, int, Any, bool], None]]] = {
+_METHODS: Final[dict[type | Kind, Callable[[_Planner, int, Any, bool], None]]] = {
+    Kind.INSTANCE: _Planner._add_instance,
+    Kind.NAMED_TUPLE: _Planner._add_immutable_container,
+    Kind.REDUCED: _Planner._add_reduced,
     list: _Planner._add_list,
+    collections.deque: _Planner._add_list,
     dict: _Planner._add_dict,
+    collections.Counter: _Planner._add_dict,
+    collections.OrderedDict: _Planner._add_dict,
+    collections.defaultdict: _Planner._add_dict,
+    types.SimpleNamespace: _Planner._add_namespace,
     set: _Planner._add_set,
     tuple: _Planner._add_immutable_container,
     frozenset: _Planner._add_immutable_container,
