@@ -72,7 +72,7 @@ def texts(n):
 
 
 def add_one(values):
-    values += 1
+    values += np.timedelta64(1, "s") if values.dtype.kind == "M" else 1
 
 
 def set_first(value):
@@ -99,7 +99,7 @@ def change_series(series):
 def change_labelled(data):
     data.attrs["units"].append("changed")
     data["x"].attrs["changed"] = True
-    (data["t"] if isinstance(data, xr.Dataset) else data).data[0] += 1
+    add_one((data["t"] if isinstance(data, xr.Dataset) else data).data)
 
 
 def overwrite_buffer(column):

@@ -119,7 +119,7 @@ def is_shared_object(value: Any) -> bool:
         return False
     if issubclass(cls, numpy.dtype):
         # The names of fields can be assigned, and metadata holds any object.
-        return value.kind in "biufcmMOSU" and value.names is None and value.metadata is None
+        return value.kind in "biufcmMOSU" and value.names is None and not value.metadata
     # One from `frompyfunc` has a single loop, which calls a Python function.
     return cls is numpy.ufunc and (value.ntypes != 1 or "O" not in value.types[0])
 

@@ -280,7 +280,8 @@ class _Planner:
         if not is_tuple:
             self._check_order(value, items)
         # The constructor of a subclass may change the items.
-        build = functools.partial(tuple.__new__ if is_tuple else frozenset.__new__, type(value))
+        base: Any = tuple if is_tuple else frozenset
+        build = functools.partial(base.__new__, type(value))
         self._build(number, plan.build_step(number, build, items))
 
     def _check_order(self, value: Collection[Any], items: Items) -> None:
