@@ -283,9 +283,8 @@ def test_workers_run_what_the_client_has_imported(user: UserProgram) -> None:
     write_files(user.folder, {"edited.py": "def rate(): return 222", "early.py": "def rate(): return 333"})
     assert user.run("client.submit(edited.rate, pure=False).result()") == 1
     assert user.run("importlib.reload(edited); client.gather([first, client.submit(edited.rate)])") == [1, 222]
-    # The client had no chance to read this file before the edit.
-    assert user.run("client.submit(early.rate).result()") == 333
-    assert "early.py was edited after its import" in user.run("warned.pop()")
+    # The client has made no call between this import and the edit.
+    assert user.run("client.submit(early.rate).result(), warned") == [1, []]
 
 
 def test_an_upload_replaces_a_sent_module(user: UserProgram, tmp_path: Path) -> None:
@@ -447,14 +446,16 @@ def test_a_notebook_with_autoreload(cluster: Nodes, tmp_path: Path, monkeypatch:
     import nbclient
     import nbformat
 
-    write_files(tmp_path, {"rates.py": "def rate():\n    return 1\n"})
+    write_files(tmp_path, {"rates.py": "TABLE = [1]\ndef rate():\n    return 1\n"})
     cells = [
         "%load_ext autoreload\n%autoreload 2\nimport os, pathlib, rates, starling",
         f"os.chdir('/'); client = starling.Client({cluster.address!r}, secret_file={str(cluster.secret)!r})",
         "first = client.submit(rates.rate); assert first.result() == 1",
-        "path = pathlib.Path(rates.__file__); path.write_text('def rate():\\n    return 222\\n')\n"
+        "path = pathlib.Path(rates.__file__); path.write_text(path.read_text().replace(' 1', ' 222'))\n"
         "os.utime(path, (path.stat().st_mtime + 5,) * 2)",
-        "assert rates.rate() == 222\nassert client.submit(rates.rate).result() == 222\nclient.close()",
+        "assert rates.rate() == 222\nassert client.submit(rates.rate).result() == 222",
+        "path.write_text(path.read_text().replace('[1]', '[3]')); os.utime(path, (path.stat().st_mtime + 10,) * 2)",
+        "assert client.submit(lambda: rates.TABLE).result() == rates.TABLE == [3]\nclient.close()",
     ]
     monkeypatch.setenv("PYTHONPATH", str(TESTS.parent))
     monkeypatch.setenv("HOME", str(tmp_path))

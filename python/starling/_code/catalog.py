@@ -1,82 +1,128 @@
 """The user's own modules in the client: imported Python source below the folder of the script or notebook.
 
-A file is read when its module is first seen, and again only when the module is reloaded. So workers get what the client
-runs, even if the file is edited later.
+A module's source is that of its last import or reload. So workers get what the client runs, even if the file is edited
+later.
 """
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import functools
 import glob
 import importlib.util
+import itertools
+import operator
 import os
-import re
 import sys
 import sysconfig
 import types
-import warnings
 from collections.abc import Iterable, Iterator, Sequence
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from starling._code import importer, references
+from starling._code import differences, imported_sources, importer, references
+from starling._code.differences import Changes
+from starling._code.imported_sources import FileContent
 from starling._code.importer import variables_of
 from starling._protocol.bundle_format import Source
 
-SOURCE_BYTES_MAX: Final = 4 * 1024 * 1024
-"""The limit on the source that one task needs."""
-_INSTALLED: Final = re.compile(r"/(site-packages|dist-packages|[^/]+\.egg)/")
-_NEVER_SENT: Final = ("__main__", "__mp_main__", "starling", "cloudpickle")
+_HISTORY_MAX: Final = 16
 _NAMESPACE_PACKAGE: Final = Source("", "", is_package=True)
 
 
 class UserModule:
     """One import or reload of a module."""
 
-    def __init__(self, module: object, spec: ModuleSpec) -> None:
+    def __init__(self, module: object, spec: ModuleSpec, serial: int, imported: FileContent | None) -> None:
         assert spec.origin is not None
         self.module, self.spec = module, spec
-        self.nbytes = os.path.getsize(spec.origin)
-        with open(spec.origin, "rb") as file:
-            text = importlib.util.decode_source(file.read()) if self.nbytes <= SOURCE_BYTES_MAX else ""
-        self.source = Source(os.path.abspath(spec.origin), text, spec.submodule_search_locations is not None)
-        self.functions = _code_of_functions(module)
+        self.serial = serial
+        """The position in the order of imports."""
+        self.functions = differences.code_of_functions(module)
+        self.file = current = FileContent.read(spec.origin)
+        if imported is not None and (imported.data == current.data or not self._is_patched(imported, current)):
+            self.file = imported
+        self.source, self.nbytes = self._source_of(self.file), self.file.nbytes
+        self.has_other_file = self.file.data != current.data
+        """True if the file had been edited since the import, when the catalog first saw the module."""
+
+    def _source_of(self, content: FileContent) -> Source:
+        path, is_package = os.path.abspath(self.spec.origin or ""), self.spec.submodule_search_locations is not None
+        return Source(path, importlib.util.decode_source(content.data), is_package)
+
+    def _is_patched(self, imported: FileContent, current: FileContent) -> bool:
+        """True if a tool such as IPython's autoreload has put the present file into the module, without a reload."""
+
+        def mismatch(content: FileContent) -> tuple[bool, int]:
+            code = _compile(source := self._source_of(content))
+            constants = differences.constants_of(differences.parse(source.text), code)
+            return self._lacks_functions(code), len(differences.changed_constants(constants, variables_of(self.module)))
+
+        before, after = mismatch(imported), mismatch(current)
+        return after < before or (after == before and _has_autoreload())
+
+    def may_be_patched(self) -> bool:
+        """True if IPython may have replaced functions or variables since the module was read."""
+        with contextlib.suppress(OSError):
+            if _has_autoreload() and FileContent.read(self.source.path).data != self.file.data:
+                return True
+        return self.functions != differences.code_of_functions(self.module)
+
+    def _lacks_functions(self, code: types.CodeType) -> bool:
+        own = [function for function in self.functions if function.co_filename == self.spec.origin]
+        return differences.lacks_functions(code, own)
+
+    @functools.cached_property
+    def _code(self) -> types.CodeType:
+        return _compile(self.source)
 
     @functools.cached_property
     def imports(self) -> frozenset[str]:
-        """The references of the source. Warns if it is not what the client has imported."""
-        if self.nbytes > SOURCE_BYTES_MAX:
-            return frozenset()
-        try:
-            code = compile(self.source.text, self.source.path, "exec", dont_inherit=True)
-        except (SyntaxError, ValueError):
-            code = compile("", self.source.path, "exec")
-        imported = {_behavior(it) for it in self.functions if it.co_filename == self.spec.origin}
+        """The references of the source."""
+        return references.imports_of(self._code, self.spec.parent or "")
+
+    @functools.cached_property
+    def top_level_imports(self) -> frozenset[str]:
+        return frozenset(references.import_statements(self._code, self.spec.parent or ""))
+
+    @functools.cached_property
+    def constants(self) -> dict[str, object]:
+        return differences.constants_of(differences.parse(self.source.text), self._code)
+
+    @functools.cached_property
+    def is_edited(self) -> bool:
+        """True if the source is known not to be the code that the client has imported."""
         # Other loaders may transform the code.
-        if type(self.spec.loader) is SourceFileLoader and imported - set(map(_behavior, references.nested_code(code))):
-            warnings.warn(
-                f"{self.source.path} was edited after its import, and workers get it as it is now: call "
-                f"importlib.reload({self.spec.name}) to run the same code here",
-                stacklevel=1,
-            )
-        return references.imports_of(code, self.spec.parent or "")
+        if type(self.spec.loader) is not SourceFileLoader:
+            return False
+        cached, read_at = self.spec.cached, self.file.read_at
+        return self._lacks_functions(self._code) or differences.differs_from_bytecode(self._code, cached, read_at)
 
 
-def _behavior(code: types.CodeType) -> tuple[object, ...]:
-    """What a function does, regardless of its position in the file."""
-    return code.co_code, code.co_names, tuple(it for it in code.co_consts if not isinstance(it, types.CodeType))
+def _has_autoreload() -> bool:
+    return "IPython.extensions.autoreload" in sys.modules
 
 
-def _code_of_functions(module: object) -> list[types.CodeType]:
-    """The code of a module's functions, and of the methods of its classes."""
-    members = list(variables_of(module).values())
-    members += [member for kind in members if issubclass(type(kind), type) for member in list(vars(kind).values())]
-    return [member.__code__ for member in members if type(member) is types.FunctionType]
+def _compile(source: Source) -> types.CodeType:
+    try:
+        return compile(source.text, source.path, "exec", dont_inherit=True)
+    except (SyntaxError, ValueError):
+        return compile("", source.path, "exec")
+
+
+class _Version(NamedTuple):
+    """An earlier import of a module."""
+
+    replaced_at: int
+    """The serial of the import that has changed the source."""
+    source: Source
+    is_discarded: bool
+    """True if the next import has made a new module, and has not reloaded this one."""
 
 
 class Catalog:
-    """Follows `sys.modules`. The caller serializes :meth:`update` and :meth:`closure`."""
+    """Follows `sys.modules`. The caller serializes all methods but :meth:`is_outdated`."""
 
     def __init__(self) -> None:
         self.modules: dict[str, UserModule] = {}
@@ -85,38 +131,49 @@ class Catalog:
             os.path.join(os.path.realpath(sysconfig.get_path(it)), "") for it in ("stdlib", "purelib")
         )
         self._specs: dict[str, object] = {}
-        self._count, self._last_name, self._last_spec = -1, "", None
-        self._last_variables: dict[str, Any] = {}
+        self._serials = itertools.count()
+        self._history: dict[str, collections.deque[_Version]] = {}
+        self._changes: dict[tuple[str, int], Changes] = {}
+        self._count, self._last_name = -1, ""
+        self._watched_dicts: list[dict[str, Any]] = []
+        self._watched_keys: list[str] = []
+        self._watched_values: list[object] = []
         ipython = sys.modules.get("IPython")
         self._shell = ipython and ipython.get_ipython()
         self._cell = 0
 
     def is_outdated(self) -> bool:
-        """True if a module may have been imported or reloaded since :meth:`update`. Each task pays for this check."""
+        """True if a module may have been imported or changed since :meth:`update`. Each task pays for this check."""
         try:
-            # A reload moves the module to the end, and gives it a new spec.
+            # An import or a reload moves the module to the end, and gives it a new spec.
             return (
                 len(sys.modules) != self._count
                 or next(reversed(sys.modules)) is not self._last_name
-                or self._last_variables.get("__spec__") is not self._last_spec
+                or not all(
+                    map(operator.is_, map(dict.get, self._watched_dicts, self._watched_keys), self._watched_values)
+                )
                 or (self._shell is not None and self._shell.execution_count != self._cell)
             )
         except RuntimeError:
             # Another thread is importing.
             return True
 
+    def _watch(self, variables: dict[str, Any], key: str, value: object) -> None:
+        """Makes the catalog outdated once this entry is no longer the value."""
+        self._watched_dicts.append(variables)
+        self._watched_keys.append(key)
+        self._watched_values.append(value)
+
     def update(self) -> list[str]:
         """Reads new and reloaded modules. Returns the names of those whose source has changed."""
         imported, changed = sys.modules.copy(), []
         self._count, self._last_name = len(imported), next(reversed(imported))
-        self._last_variables = variables_of(imported[self._last_name])
-        self._last_spec = self._last_variables.get("__spec__")
+        self._watched_dicts, self._watched_keys, self._watched_values = [], [], []
+        last_variables = variables_of(imported[self._last_name])
+        self._watch(last_variables, "__spec__", last_variables.get("__spec__"))
         if self._shell is not None:
             self._cell = self._shell.execution_count
-            # IPython's autoreload may replace the code of functions instead of reloading their module.
-            for name, known in self.modules.items():
-                if known.functions != _code_of_functions(known.module):
-                    self._specs[name] = None
+            self._specs |= {name: None for name, known in self.modules.items() if known.may_be_patched()}
         for name, module in imported.items():
             spec = variables_of(module).get("__spec__")
             if spec is self._specs.get(name):
@@ -124,19 +181,64 @@ class Catalog:
             self._specs[name], previous = spec, self.modules.pop(name, None)
             with contextlib.suppress(OSError, SyntaxError, ValueError):
                 if isinstance(spec, ModuleSpec) and spec.name == name and self._is_users(spec):
-                    self.modules[name] = UserModule(module, spec)
-                    changed += [name] if previous and previous.source != self.modules[name].source else []
+                    file = previous.file if previous and previous.spec is spec else imported_sources.recorded(spec)
+                    new = self.modules[name] = UserModule(module, spec, next(self._serials), file)
+                    if previous and previous.source != new.source:
+                        changed.append(name)
+                        version = _Version(new.serial, previous.source, previous.module is not module)
+                        self._history.setdefault(name, collections.deque(maxlen=_HISTORY_MAX)).append(version)
+        if changed:
+            self._changes.clear()
+        for name in (self._last_name, *self.modules):
+            self._watch(sys.modules, name, imported.get(name))
         return changed
 
+    def changed_constants(self, name: str) -> list[str]:
+        """The constants of a module that have other values here than in its source. The others are watched."""
+        constants, variables = self.modules[name].constants, variables_of(self.modules[name].module)
+        changed = differences.changed_constants(constants, variables)
+        for constant in constants.keys() - changed:
+            self._watch(variables, constant, variables.get(constant))
+        return changed
+
+    def stale_variables(self, name: str) -> list[str]:
+        """What a module has taken from others that have been edited and imported again since. Workers get it anew."""
+        since, variables = self.modules[name].serial, variables_of(self.modules[name].module)
+        edits = (it.replaced_at for versions in self._history.values() for it in versions if it.replaced_at > since)
+        if (first_edit := min(edits, default=None)) is None:
+            return []
+        # IPython's autoreload updates the old functions and classes.
+        updated = (type, types.FunctionType) if _has_autoreload() else ()
+        stale = self._changes_of(name, first_edit).values
+        return sorted(it for it in stale if not issubclass(type(variables.get(it)), updated))
+
+    def _changes_of(self, name: str, first_edit: int) -> Changes:
+        """What this edit and the later ones have changed in a module."""
+        if (name, first_edit) not in self._changes:
+            # This ends a cycle of imports.
+            self._changes[name, first_edit], module = Changes(), self.modules[name]
+            others = {other for it in module.top_level_imports for other in self._resolve(it) if other in self.modules}
+            imported = {other: self._changes_of(other, first_edit) for other in sorted(others)}
+            versions = [it for it in self._history.get(name, ()) if it.replaced_at >= first_edit]
+            if versions or any(map(any, imported.values())):
+                old, new = map(
+                    differences.parse, ((versions[0] if versions else module).source.text, module.source.text)
+                )
+                changes = differences.changes_of(old, new, module.spec.parent or "", imported)
+                if changes.values and any(it.is_discarded for it in versions):
+                    changes = Changes({*changes.values, *changes.calls}, is_replaced=True)
+                self._changes[name, first_edit] = changes
+        return self._changes[name, first_edit]
+
     def _is_users(self, spec: ModuleSpec) -> bool:
-        top, origin = spec.name.partition(".")[0], spec.origin or ""
-        if not origin.endswith(".py") or top in _NEVER_SENT or isinstance(spec.loader, importer.Loader):
+        origin = spec.origin or ""
+        if not imported_sources.may_be_users(spec) or origin.startswith(self._library):
             return False
-        if origin.startswith(self._library) or _INSTALLED.search(origin):
+        if isinstance(spec.loader, importer.Loader):
             return False
         # A symbolic link counts as its target.
         path = os.path.realpath(origin)
-        if not path.startswith(self._folder) or path.startswith(self._library) or _INSTALLED.search(path):
+        if not path.startswith(self._folder) or path.startswith(self._library) or imported_sources.is_installed(path):
             return False
         depth = spec.name.count(".") + (spec.submodule_search_locations is not None)
         path_entry = os.path.normpath(os.path.join(os.path.dirname(path), *[os.pardir] * depth))
@@ -182,7 +284,7 @@ class Catalog:
 
 def is_importable(name: str, path: Sequence[str]) -> bool:
     """True if a process of this interpreter with this `sys.path` finds a top-level module."""
-    finders = (finder for finder in sys.meta_path if hasattr(finder, "find_spec"))
+    finders = (it for it in sys.meta_path if it is not imported_sources.recorder and hasattr(it, "find_spec"))
     return any(finder.find_spec(name, path if finder is PathFinder else None, None) for finder in finders)
 
 

@@ -1,13 +1,13 @@
 """Provides sent modules on a worker, from memory.
 
 A *namespace* holds imported modules, in one version each. Bundles that agree share a namespace, and so their modules'
-state. `sys.modules` has only the modules of the bundles that are in use. While calls with different versions of a
-module overlap in one process, its entry is a dispatcher that forwards to the caller's version.
+state. A module that a plugin or `Client.run` has set up belongs to every namespace that can use it. `sys.modules` has
+only the modules of the bundles that are in use. While calls with different versions of a module overlap in one process,
+its entry is a dispatcher that forwards to the caller's version.
 """
 
 from __future__ import annotations
 
-import collections
 import errno
 import functools
 import gc
@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from importlib.machinery import ModuleSpec, PathFinder
 from typing import Any, Final, cast
 
-from starling._code import references
+from starling._code import references, set_up_modules
 from starling._protocol import bundle_format, call_format
 from starling._protocol.bundle_format import Bundle, Source
 from starling._protocol.wire import Buffer
@@ -35,7 +35,6 @@ MISSING_MODULE_ADVICE: Final = (
 )
 IDLE_SECONDS = 5.0
 """Modules are dropped when no call has used them for this long, or at most twice as long."""
-_SETUP_BUNDLES_MAX: Final = 16
 
 Notify = Callable[[Bundle, str, str], None]
 """Sends a warning to the sender of a bundle, which shows one for each topic. It gets the topic and the text."""
@@ -50,7 +49,13 @@ class _Namespace:
         self.modules: dict[str, Any] = {}
         self.senders: set[str] = set()
         self.created_at = time.monotonic()
+        self.is_superseded = False
+        """True once other versions of its modules share set-up modules with it, where their imports may register
+        functions. A new bundle with its versions has to import them again."""
         self._importing = threading.RLock()
+
+    def agrees_with(self, sources: dict[str, Source]) -> bool:
+        return all(self.sources.get(name, source) == source for name, source in sources.items())
 
     def spec(self, name: str) -> ModuleSpec:
         path, _, is_package = self.sources[name]
@@ -72,7 +77,7 @@ class _Namespace:
             if name not in self.modules:
                 module = importlib.util.module_from_spec(self.spec(name))
                 Loader(self, name).exec_module(module)
-                if parent is not None:
+                if parent is not None and type(variables_of(parent).get(child)) is not _Dispatcher:
                     setattr(parent, child, module)
             return self.modules[name]
 
@@ -93,6 +98,10 @@ class Loader:
             if sys.modules.get(name) is module:
                 _installed[name] = module
             _cache_lines(self._source)
+            # Submodules that were set up are not imported again, which would bind them.
+            for other, submodule in modules.items() if self._source.is_package else ():
+                if other.rpartition(".")[0] == name:
+                    variables[other.rpartition(".")[2]] = submodule
         try:
             exec(compile(self._source.text, self._source.path, "exec", dont_inherit=True), variables)
         except BaseException:
@@ -184,9 +193,32 @@ class LoadedBundle:
         self.bundle = bundle
         self.names = names
         """The modules that the worker lacks."""
-        self.namespace = _choose_namespace(bundle.sender, {name: bundle.sources[name] for name in names})
         self.users = 0
         self.was_used = True
+        self._place(None)
+
+    @property
+    def sources(self) -> dict[str, Source]:
+        return {name: self.bundle.sources[name] for name in self.names}
+
+    def _place(self, current: _Namespace | None) -> None:
+        self.namespace = _choose_namespace(self.bundle.sender, self.sources, current)
+        self.set_ups_seen = set_up_modules.additions
+        self.lost_plugins = set_up_modules.lost_plugins(self.bundle.sender, self.sources)
+
+    def follow_set_ups(self) -> None:
+        """Takes up the modules that have been set up since the bundle was loaded."""
+        self._place(previous := self.namespace)
+        _show(list(visible))
+        if self.namespace is not previous:
+            call_format.forget_functions()
+
+    def add_set_up(self, plugin: str | None) -> set_up_modules.SetUp:
+        """Records that the running call may have left state in the modules."""
+        with _lock:
+            set_up = set_up_modules.SetUp(self.bundle.sender, plugin, self.sources, self.namespace.modules)
+            set_up_modules.add(set_up)
+            return set_up
 
     def acquire(self) -> None:
         """Makes the modules importable until :meth:`release`."""
@@ -206,19 +238,31 @@ class LoadedBundle:
 class Use:
     """Gives the current context the modules of a bundle, until :meth:`close`."""
 
-    __slots__ = ("_loaded", "_token")
+    __slots__ = ("_loaded", "_notify", "_sets_up", "_token")
 
     def __init__(self, bundle: Bundle, notify: Notify, sets_up: bool = False) -> None:
         with _lock:
             self._loaded = _loaded.get(bundle.digest) or _load(bundle, notify)
+            if self._loaded.set_ups_seen != set_up_modules.additions:
+                self._loaded.follow_set_ups()
             self._loaded.acquire()
-            if sets_up and self._loaded.namespace not in _set_up:
-                _set_up.append(self._loaded.namespace)
+        self._notify, self._sets_up = notify, sets_up
         self._token = bundle_format.running.set(bundle)
 
     def close(self) -> None:
+        loaded = self._loaded
         bundle_format.running.reset(self._token)
-        self._loaded.release()
+        if self._sets_up:
+            loaded.add_set_up(None)
+        loaded.release()
+        # A set-up call may have replaced what was lost.
+        while loaded.lost_plugins and loaded.set_ups_seen == set_up_modules.additions:
+            plugin, names = loaded.lost_plugins.popitem()
+            text = (
+                f"has the plugin {plugin!r} with other code than this client's, so tasks do not see what it has set in "
+                f"{', '.join(names)}: register it again"
+            )
+            self._notify(loaded.bundle, f"plugin {plugin}", text)
 
     def explain(self, error: BaseException) -> None:
         """Adds advice to an error about a module or a file that was not sent."""
@@ -247,8 +291,6 @@ _lock: Final = threading.RLock()
 _finder: Final = _Finder()
 _loaded: Final[dict[bytes, LoadedBundle]] = {}
 _namespaces: Final[weakref.WeakSet[_Namespace]] = weakref.WeakSet()
-_set_up: Final[collections.deque[_Namespace]] = collections.deque(maxlen=_SETUP_BUNDLES_MAX)
-"""The namespaces in which `Client.run` may have left state for later tasks."""
 _installed: Final[dict[str, Any]] = {}
 """The entries that this module has made in `sys.modules`."""
 _copy_hashes: Final[dict[str, int]] = {}
@@ -270,10 +312,28 @@ def active_bundle() -> Bundle | None:
 
 def retain() -> Callable[[], None]:
     """Keeps the modules of the running call, for an actor or a plugin. Returns the function that releases them."""
-    if (bundle := bundle_format.running.get()) is None or (loaded := _loaded.get(bundle.digest)) is None:
+    if (loaded := _running()) is None:
         return lambda: None
     loaded.acquire()
     return loaded.release
+
+
+def share_set_up(plugin: str) -> Callable[[], None]:
+    """Gives later bundles the modules that the running call has set up. Returns the function that ends this."""
+    if (loaded := _running()) is None:
+        return lambda: None
+    set_up = loaded.add_set_up(plugin)
+
+    def end() -> None:
+        with _lock:
+            set_up_modules.remove(set_up)
+
+    return end
+
+
+def _running() -> LoadedBundle | None:
+    bundle = bundle_format.running.get()
+    return None if bundle is None else _loaded.get(bundle.digest)
 
 
 def hide_unused() -> None:
@@ -360,15 +420,25 @@ def _stale_imports(name: str, source: Source, sent: dict[str, int]) -> list[str]
     return changed if any(it in sent for it in imports) else []
 
 
-def _choose_namespace(sender: str, sources: dict[str, Source]) -> _Namespace:
-    """The namespace that has most of these modules, and none of them in another version."""
+def _choose_namespace(sender: str, sources: dict[str, Source], current: _Namespace | None) -> _Namespace:
+    """The namespace that has most of these modules, none of them in another version, and no second import of one that
+    was set up. It is `current` if that qualifies."""
+    set_up = set_up_modules.modules_for(sources)
+
+    def qualifies(namespace: _Namespace) -> bool:
+        has_same = all(namespace.modules.get(name, module) is module for name, module in set_up.items())
+        return has_same and namespace.agrees_with(sources)
 
     def rank(namespace: _Namespace) -> tuple[int, bool, float]:
         return len(namespace.sources.keys() & sources.keys()), sender in namespace.senders, namespace.created_at
 
-    agreeing = (it for it in _namespaces if all(it.sources.get(name, new) == new for name, new in sources.items()))
-    namespace = max((it for it in agreeing if any(rank(it)[:2])), key=rank, default=None) or _Namespace()
+    candidates = (it for it in _namespaces if qualifies(it) and any(rank(it)[:2]) and not it.is_superseded)
+    namespace = current if current and qualifies(current) else max(candidates, key=rank, default=None) or _Namespace()
+    for other in _namespaces if namespace is not current else ():
+        is_sharing = any(other.modules.get(name) is module for name, module in set_up.items())
+        other.is_superseded |= is_sharing and not other.agrees_with(sources)
     namespace.sources |= sources
+    namespace.modules |= set_up
     namespace.senders.add(sender)
     _namespaces.add(namespace)
     return namespace
@@ -377,8 +447,8 @@ def _choose_namespace(sender: str, sources: dict[str, Source]) -> _Namespace:
 def _namespace_of(name: str) -> _Namespace | None:
     """The namespace that provides a module to the caller."""
     candidates: Iterable[LoadedBundle] = visible[::-1]
-    if (bundle := bundle_format.running.get()) is not None and (loaded := _loaded.get(bundle.digest)) is not None:
-        candidates = [loaded, *candidates]
+    if (running := _running()) is not None:
+        candidates = [running, *candidates]
     return next((loaded.namespace for loaded in candidates if name in loaded.names), None)
 
 
@@ -393,11 +463,27 @@ def _show(bundles: Sequence[LoadedBundle]) -> None:
         old, namespaces = _installed.pop(name, None), providers.get(name, set())
         if sys.modules.get(name, old) is not old:
             continue
-        if len(namespaces) > 1:
-            new: Any = old if type(old) is _Dispatcher else _Dispatcher(name)
-        else:
-            new = next((namespace.modules.get(name) for namespace in namespaces), None)
+        new, *others = [namespace.modules.get(name) for namespace in namespaces] or [None]
+        if any(other is None or other is not new for other in others):
+            new = old if type(old) is _Dispatcher else _Dispatcher(name)
         _replace(name, old, new)
+        for namespace in namespaces:
+            _bind_submodule(namespace, name, new)
+
+
+def _bind_submodule(namespace: _Namespace, name: str, module: Any) -> None:
+    """Updates the attribute of a package that namespaces with different versions of a submodule may share."""
+    parent, _, child = name.rpartition(".")
+    members = variables_of(namespace.modules.get(parent))
+    is_own = getattr(members.get("__loader__"), "_namespace", None) is namespace
+    # The package may use the name for something else.
+    is_taken = child in members and variables_of(members[child]).get("__name__") != name
+    if is_taken or (is_own and type(module) is _Dispatcher):
+        return
+    if module is None:
+        members.pop(child, None)
+    else:
+        members[child] = module
 
 
 def _replace(name: str, old: Any, new: Any) -> None:

@@ -11,18 +11,20 @@ import contextlib
 import logging
 import os
 import sys
+import textwrap
 import threading
 import time
 import warnings
 import weakref
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
 from starling._code import importer
-from starling._code.catalog import SOURCE_BYTES_MAX, Catalog, is_importable
+from starling._code.catalog import Catalog, is_importable
+from starling._code.imported_sources import SOURCE_BYTES_MAX
 from starling._code.references import Scanner
-from starling._protocol import bundle_format, call_bundles, error_format
+from starling._protocol import bundle_format, call_bundles, call_format, error_format
 from starling._protocol.bundle_format import Bundle, Environment, Source
 from starling._protocol.call_format import PickledCall
 from starling._protocol.wire import Buffer
@@ -33,6 +35,8 @@ if TYPE_CHECKING:
 _DURABLE: Final = b'{"durable": true}'
 _LINGER_SECONDS: Final = 1.5
 """A holder stays for up to twice as long after its last use, so that consecutive tasks share it."""
+_SET_UPS_MAX: Final = 2000
+"""The calls of `run` and the plugins that a worker keeps."""
 _CACHE_ENTRIES_MAX: Final = 256
 _CACHEABLE_BYTES_MAX: Final = 64 * 1024
 _logger: Final = logging.getLogger("starling.client")
@@ -67,6 +71,11 @@ class CodeSender:
         self._recent: set[Task] | None = None
         self._logged: dict[str, Source] = {}
         self._warned: set[str] = set()
+        # The modules that have been compared with their sources since the last update of the catalog.
+        self._checked: dict[str, Source] = {}
+        # The modules that each set-up call has got, by its description and what tells it from similar ones.
+        self._set_ups: dict[tuple[str, Hashable], Mapping[str, Source]] = {}
+        self._may_have_stale_set_ups = False
 
     def configure(
         self, is_enabled: Callable[[], bool] | None, environment: Environment | None, local_path: Sequence[str] | None
@@ -99,6 +108,27 @@ class CodeSender:
         """The workers' processes have been replaced, and import their own files again."""
         self._update(warns=False)
         self._warned = {topic for topic in self._warned if not topic.startswith("reload ")}
+        with self._lock:
+            self._set_ups = {key: sources for key, sources in self._set_ups.items() if key[1] is None}
+
+    def note_run(self, function: Callable[..., Any], call: PickledCall) -> None:
+        """Remembers the modules in which `Client.run` may leave state, until the same call is repeated."""
+        # Lambdas have the same name.
+        names = getattr(getattr(function, "__code__", None), "co_names", ())
+        if self.is_needed():
+            arguments = hash(bytes(call_bundles.split_head(call[0][0])[1]))
+            self._note_set_up((f"client.run({call_format.name_of(function)})", (names, arguments)), call)
+
+    def note_plugin(self, name: str, call: PickledCall | None) -> None:
+        """Remembers the modules in which a plugin may leave state. Without a call, it has been unregistered."""
+        self._note_set_up((f"the plugin {name!r}", None), call)
+
+    def _note_set_up(self, key: tuple[str, Hashable], call: PickledCall | None) -> None:
+        bundle = self._bundle_of_call(call) if call is not None and self.is_needed() else None
+        with self._lock:
+            self._set_ups.pop(key, None)
+            if bundle is not None and bundle.sources and len(self._set_ups) < _SET_UPS_MAX:
+                self._set_ups[key] = bundle.sources
 
     def _update(self, warns: bool) -> None:
         with self._lock:
@@ -110,8 +140,17 @@ class CodeSender:
             self._is_active |= self._scanner is not None
             self._function_references.clear()
             self._bundles.clear()
+            self._checked.clear()
             if changed:
                 self.version = self.reloads = os.urandom(8)
+                self._may_have_stale_set_ups = True
+            modules = self._catalog.modules if self._catalog else {}
+            edited = [(name, it.source.path) for name, it in modules.items() if it.has_other_file]
+        for name, file in edited:
+            if name.partition(".")[0] in shared:
+                advice = f"call importlib.reload({name}) and client.restart() to run the same code"
+                text = f"{file} was edited after its import, and local workers import the file itself: {advice}"
+                self._warn_once(f"file {name}", text)
         for name in changed:
             if warns and name.partition(".")[0] in shared:
                 advice = "the workers keep the version that they have imported: call client.restart()"
@@ -119,6 +158,8 @@ class CodeSender:
 
     def attach(self, session: Session, call: PickledCall) -> PickledCall:
         """Adds the holder of the call's bundle to its inputs, unless it has that already."""
+        if self._may_have_stale_set_ups:
+            self._check_set_ups()
         if not call[0] or self.holder_among(call[1]) or (bundle := self._bundle_of_call(call)) is None:
             return call
         return call_bundles.attach_input(call, bundle, self._holder(session, bundle))
@@ -127,7 +168,11 @@ class CodeSender:
         """The buffers of a call that bypasses the scheduler, with its bundle."""
         self.refresh()
         bundle = self._bundle_of_call(call) if self.is_needed() else None
-        return call[0] if bundle is None else call_bundles.attach_trailer(call[0], bundle, sets_up)
+        if bundle is None:
+            return call[0]
+        # The call may be about to assign the constants.
+        self._check_modules(bundle, checks_constants=False)
+        return call_bundles.attach_trailer(call[0], bundle, sets_up)
 
     def embed_in_arguments(self, pieces: list[Buffer], actor: Task | None) -> list[Buffer]:
         """Adds the modules that an actor lacks to the arguments of a method."""
@@ -188,7 +233,9 @@ class CodeSender:
                 # Of several versions of a module, the call's own wins.
                 sources = {name: source for it in [*inherited, parent] if it for name, source in it.sources.items()}
                 sources |= self._sources(found)
-                sender, environment = (parent.sender, parent.environment) if parent else (self.id, self.environment)
+                # Workers import a version again if the client has returned to it.
+                sender = f"{self.id}/{self.reloads.hex()}" if self.reloads else self.id
+                sender, environment = (parent.sender, parent.environment) if parent else (sender, self.environment)
                 _remember(self._bundles, key, Bundle(sender, sources, environment) if sources or environment else None)
             return self._bundles[key]
 
@@ -211,8 +258,51 @@ class CodeSender:
             _announce(f"sending modules to workers that lack them: {', '.join(new)}")
         return sources
 
+    def _check_modules(self, bundle: Bundle, checks_constants: bool) -> None:
+        """Warns of the modules that differ here from what workers get by importing their sources."""
+        if (catalog := self._catalog) is None:
+            return
+        with self._lock:
+            for name, source in bundle.sources.items():
+                if self._checked.get(name) == source:
+                    continue
+                self._checked |= {name: source} if checks_constants else {}
+                if (module := catalog.modules.get(name)) is None or module.source != source:
+                    continue
+                is_set_up = any(name in sources for sources in self._set_ups.values())
+                reload = f"call importlib.reload({name}) to run the same code here"
+                if module.is_edited:
+                    text = f"{source.path} was edited after its import, and workers get it as it is now: {reload}"
+                elif stale := catalog.stale_variables(name):
+                    text = f"{name} has got {_listed(stale)} from modules that were edited since, and workers get "
+                    text += f"the new versions: {reload}"
+                elif checks_constants and not is_set_up and (changed := catalog.changed_constants(name)):
+                    text = f"workers get {_listed(changed)} from {source.path}, which has other values than this "
+                    text += f"program: if you have edited it, {reload}, and otherwise set them by client.run"
+                else:
+                    continue
+                self._warn_once(f"{hash(source)} {text}", text)
+
+    def _check_set_ups(self) -> None:
+        """Warns once of each set-up call whose modules have been edited since."""
+        with self._lock:
+            self._may_have_stale_set_ups = False
+            modules, stale = self._catalog.modules if self._catalog else {}, {}
+            for key, sources in list(self._set_ups.items()):
+                if edited := [name for name in sources if name in modules and modules[name].source != sources[name]]:
+                    del self._set_ups[key]
+                    stale[key[0]] = edited, "register it again" if key[1] is None else "repeat the call"
+        for set_up, (edited, advice) in stale.items():
+            text = (
+                f"{set_up} has run with an earlier version of {_listed(edited)}. Tasks do not see what it has set "
+                f"there, or in modules that import it: {advice}"
+            )
+            warnings.warn(text, errors.VersionMismatchWarning, stacklevel=1)
+
     def _holder(self, session: Session, bundle: Bundle) -> Task:
         with self._lock:
+            if not bundle.sources.items() <= self._checked.items():
+                self._check_modules(bundle, checks_constants=True)
             holder = self._holders.get(bundle.digest)
             # A restart cancels all tasks.
             if holder is None or holder.failure is not None:
@@ -239,7 +329,7 @@ class CodeSender:
     def show_notice(self, event: tuple[float, Any]) -> None:
         """Handles an event of `bundle_format.NOTICE_TOPIC`. All workers may send the same."""
         sender, topic, text = map(str, event[1])
-        if sender == self.id:
+        if bundle_format.client_of(sender) == self.id:
             self._warn_once(topic, text.translate(error_format.CONTROL_ESCAPES))
 
     def _warn_once(self, topic: str, text: str, category: type[Warning] = errors.VersionMismatchWarning) -> None:
@@ -252,6 +342,10 @@ def _remember(cache: dict[Any, Any], key: Any, value: Any) -> None:
     if len(cache) >= _CACHE_ENTRIES_MAX:
         cache.clear()
     cache[key] = value
+
+
+def _listed(names: Iterable[str]) -> str:
+    return textwrap.shorten(", ".join(sorted(names)), 200, placeholder=" and more")
 
 
 def _announce(text: str) -> None:

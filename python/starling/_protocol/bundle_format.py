@@ -42,7 +42,7 @@ class Bundle:
 
     def __init__(self, sender: str, sources: Mapping[str, Source], environment: Environment | None) -> None:
         self.sender = sender
-        """Identifies the client in notices."""
+        """Identifies the client in notices. After a reload, a slash and a new tag follow its id."""
         self.sources, self.environment = sources, environment
 
     @functools.cached_property
@@ -62,6 +62,11 @@ class Bundle:
         bundle = cls(sender, {name: Source(*source) for name, source in sources.items()}, environment)
         bundle.encoded = bytes(encoded)
         return bundle
+
+
+def client_of(sender: str) -> str:
+    """The id of the client in the `sender` of a bundle."""
+    return sender.partition("/")[0]
 
 
 running: Final[contextvars.ContextVar[Bundle | None]] = contextvars.ContextVar("running_bundle", default=None)

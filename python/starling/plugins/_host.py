@@ -38,7 +38,8 @@ class _Registration:
     worker: Any
     pieces: Sequence[Buffer]
     """The pickled plugin, until it is set up."""
-    release_modules: Callable[[], None]
+    modules: contextlib.ExitStack = dataclasses.field(default_factory=contextlib.ExitStack)
+    """Releases the sent modules of the plugin."""
     error: Exception | None = None
     numbered_steps: int = 0
 
@@ -74,8 +75,10 @@ def install(name: str, id: str, pieces: Sequence[Buffer], dask_worker: Any) -> N
     if (state := state_of()) is _process_state:
         atexit.unregister(tear_all_down)
         atexit.register(tear_all_down)
-    state.registrations[id] = _Registration(name, id, dask_worker, pieces, importer.retain())
-    has_succeeded = _set_up(state.registrations[id])
+    registration = state.registrations[id] = _Registration(name, id, dask_worker, pieces)
+    registration.modules.callback(importer.retain())
+    has_succeeded = _set_up(registration)
+    registration.modules.callback(importer.share_set_up(name))
     while has_succeeded:
         has_succeeded = any(_set_up(it) for it in state.registrations.values() if isinstance(it.error, ImportError))
 
@@ -87,7 +90,7 @@ def uninstall(id: str) -> None:
     if registration is None:
         return
     if registration.name not in state.plugins:
-        return registration.release_modules()
+        return registration.modules.close()
     plugin = state.plugins.pop(registration.name)
     _update_observers()
     try:
@@ -95,7 +98,7 @@ def uninstall(id: str) -> None:
     except Exception as error:
         registration.error = error
         _logger.exception("the teardown of the plugin %r has failed", registration.name)
-    registration.release_modules()
+    registration.modules.close()
 
 
 def check(id: str) -> bool:

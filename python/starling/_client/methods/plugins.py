@@ -153,6 +153,7 @@ class PluginMethods(ClientBase):
         id = self._session.rpc("unregister_plugin", name=name)
         if id is None:
             raise ValueError(f"the worker plugin {name!r} does not exist: `get_worker().plugins` has the names")
+        self._session.code.note_plugin(name, None)
         self._session.rpc("start_processes")
         return _statuses(self._check_plugin(id))
 
@@ -213,9 +214,9 @@ class PluginMethods(ClientBase):
         """Adds a plugin to the registry. Returns the `id` now registered under its name, and the `workers` count."""
         # `install` loads the plugin itself, so that it can report a missing module.
         pieces = list(map(pickle.PickleBuffer, serialization.dumps(plugin)))
-        code = self._session.code
+        code, install = self._session.code, everywhere.pickle_call(_host.install, (name, id, pieces), {})
         # A plugin retains its modules itself, but not the process of its environment.
-        setup = code.embed(everywhere.pickle_call(_host.install, (name, id, pieces), {}), code.environment is not None)
+        setup = code.embed(install, code.environment is not None)
         teardown = code.embed(everywhere.pickle_call(_host.uninstall, (id,), {}), sets_up=False)
         options = {
             "name": name,
@@ -226,7 +227,11 @@ class PluginMethods(ClientBase):
         }
         stored = self._session.run_on("register_plugin", (setup + teardown, []), {"plugin": options})
         stored.wait()
-        return json.loads(bytes(stored.fetch().pieces(self._session)[0]))
+        answer = json.loads(bytes(stored.fetch().pieces(self._session)[0]))
+        if answer["id"] == id:
+            # A plugin without a name repeats the set-up of the last one of its class.
+            code.note_plugin(name.removesuffix(f"-{id}"), install)
+        return answer
 
     def _check_plugin(self, id: str) -> dict[str, bool]:
         """Waits until one process of each worker has caught up with the registry, and raises the plugin's exception.

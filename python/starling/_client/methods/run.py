@@ -59,7 +59,9 @@ class RunMethods(ClientBase):
             raise ValueError(f"on_error must be 'raise', 'return' or 'ignore', not {on_error!r}")
         if nanny:
             warnings.warn("workers have no nannies: the call runs in the processes of their tasks", stacklevel=3)
-        tasks = everywhere.start(self._session, everywhere.pickle_call(function, args, kwargs), workers, sets_up=True)
+        call = everywhere.pickle_call(function, args, kwargs)
+        tasks = everywhere.start(self._session, call, workers, sets_up=True)
+        self._session.code.note_run(function, call)
         return everywhere.results(self._session, tasks, on_error) if wait else everywhere.keep(tasks)
 
     @awaitable
