@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import collections
 import contextlib
 import datetime
 import gc
@@ -286,6 +287,14 @@ def test_a_future_can_be_awaited(client: Client) -> None:
 def test_scatter_preserves_the_container_type(client: Client) -> None:
     scattered = client.scatter({"a": 1, "b": [2]})
     assert client.gather(scattered) == {"a": 1, "b": [2]}
+
+
+def test_scatter_sends_a_subclass_of_a_container_as_one_value(client: Client) -> None:
+    values = [type("Items", (base,), {})([1, 2]) for base in (list, tuple, set, frozenset)]
+    values += [collections.Counter(a=3), collections.defaultdict(list), collections.namedtuple("Point", "x y")(1, 2)]
+    for value in values:
+        received = client.submit(lambda it: it, client.scatter(value)).result()
+        assert (type(received), received) == (type(value), value)
 
 
 def test_gather_can_skip_failures(client: Client) -> None:

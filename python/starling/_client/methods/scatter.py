@@ -47,7 +47,8 @@ class ScatterMethods(SubmitMethods):
         ----------
         data
             A list, tuple, set or dict of values, or a single value. A dict's keys become the keys of its futures,
-            unless other futures already use them.
+            unless other futures already use them. An instance of a subclass, such as a `Counter` or a named tuple, is
+            a single value.
         workers
             Worker names, hosts or addresses. The default is all workers.
         broadcast
@@ -69,10 +70,10 @@ class ScatterMethods(SubmitMethods):
         6
         """
         options = _options(workers, None, None, 0, False, broadcast=broadcast)
-        if isinstance(data, dict):
+        if type(data) is dict:
             futures: Any = {key: self._scatter(value, options, hash, key) for key, value in data.items()}
             all_futures = list(futures.values())
-        elif isinstance(data, (list, tuple, set, frozenset, range, Iterator)):
+        elif type(data) in (list, tuple, set, frozenset, range) or isinstance(data, Iterator):
             all_futures = [self._scatter(value, options, hash) for value in data]
             futures = gathering.same_container(data, all_futures)
         else:
