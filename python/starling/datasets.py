@@ -2,14 +2,19 @@
 
 A dataset's first output is the pickled value, in which futures are replaced by the indices of the other outputs. A task
 returns that pickle, so that the ledger stores it along with the tasks that compute the other outputs.
+
+The publisher also makes the other outputs a share, whose name is the last piece of the value. Readers take their
+futures from that share, which keeps the results for as long as any of them needs them.
 """
 
 from __future__ import annotations
 
 import sys
 import threading
+import time
 import uuid
 import warnings
+import zlib
 from collections.abc import AsyncIterator, Iterator, MutableMapping, Sequence
 from typing import Any, Final
 
@@ -27,6 +32,9 @@ SHARE_PREFIX: Final = shares.PREFIX
 _RESERVED: Final = (ACTOR_PREFIX, SHARE_PREFIX)
 """The name prefixes of the internal datasets that keep named actors, and the futures in queues and variables, alive."""
 _DURABLE: Final = b'{"durable": true}'
+_DATASET_SHARES: Final = f"{SHARE_PREFIX}dataset-"
+_SHARE_WAITS: Final = (0, 0.01, 0.03, 0.1, 0.3, 1.0)
+"""The seconds before each attempt to open a dataset's share, which its publisher creates just after the dataset."""
 
 
 class Datasets(MutableMapping[str, Any]):
@@ -72,8 +80,13 @@ class Datasets(MutableMapping[str, Any]):
             if not override:
                 raise KeyError(f"the data set {name!r} exists already: give override=True, or another name")
             self._unpublish(name)
+        share = f"{_share_prefix(encoded)}.{uuid.uuid4().hex}"
+        # Pickle ignores a surplus buffer, and so do earlier releases.
+        pieces = [*pieces, share.encode()] if outputs else pieces
         tasks = [self._session.scatter(f"dataset-{name}", pieces, _DURABLE, is_listed=False), *outputs]
         self._session.rpc("publish", name=encoded, tasks=[task.number for task in tasks])
+        if outputs:
+            shares.create(self._session, outputs, share)
 
     def __getitem__(self, name: str) -> Any:
         return event_loop.in_thread(self._load, name) if self._is_awaited() else self._load(name)
@@ -87,19 +100,40 @@ class Datasets(MutableMapping[str, Any]):
         for task in tasks[1:]:
             task.dataset = encoded
         tasks[0].wait()
-        return load_with_futures(tasks[0].fetch().pieces(self._session), tasks, self._client)
+        pieces = tasks[0].fetch().pieces(self._session)
+        tasks[1:] = self._open_share(pieces, len(tasks) - 1) or tasks[1:]
+        return load_with_futures(pieces, tasks, self._client)
+
+    def _open_share(self, pieces: Sequence[Buffer], count: int) -> list[Task] | None:
+        """The tasks of a dataset's share. `None` if it has none, as one that an earlier release has published."""
+        if count and bytes(pieces[-1][: len(_DATASET_SHARES)]) == _DATASET_SHARES.encode():
+            for seconds in _SHARE_WAITS:
+                time.sleep(seconds)
+                if tasks := shares.open_tasks(self._session, bytes(pieces[-1]).decode(), count):
+                    return tasks
+        return None
 
     def __delitem__(self, name: str) -> None:
         self._check_may_block("await client.unpublish_dataset(name)")
         self._unpublish(name)
 
     def _unpublish(self, name: str) -> None:
+        # Only the futures of a dataset without a share are found, and need copies.
         tasks = self._session.tasks_from(shared_names.encode(name))
         is_retained = not tasks or name not in self or shares.retain(self._session, tasks)
         self._rpc("unpublish", name)
+        self._drop_orphaned_shares()
         if not is_retained:
             advice = "wait for them and for a free worker before you unpublish it"
             warnings.warn(f"futures from the data set {name!r} may lose their results: {advice}", stacklevel=3)
+
+    def _drop_orphaned_shares(self) -> None:
+        """Drops the shares of all unpublished datasets, since clients of earlier releases and of Rust leave them."""
+        names = self._session.rpc("data_sets")
+        prefixes = set(map(_share_prefix, names))
+        for name in names:
+            if name.startswith(_DATASET_SHARES) and name.rpartition(".")[0] not in prefixes:
+                shares.drop(self._session, name)
 
     def _is_awaited(self) -> bool:
         """True in the asynchronous code of a Dask program. In Starling's own programs, the mapping always blocks."""
@@ -138,6 +172,11 @@ class Datasets(MutableMapping[str, Any]):
     def _names(self) -> list[Any]:
         names = [shared_names.decode(name) for name in self._session.rpc("data_sets") if not name.startswith(_RESERVED)]
         return sorted(names, key=lambda name: isinstance(name, str))
+
+
+def _share_prefix(encoded_name: str) -> str:
+    """How the names of a dataset's shares begin. The dataset's own name may be too long for that."""
+    return f"{_DATASET_SHARES}{zlib.crc32(encoded_name.encode()):08x}"
 
 
 def dump_with_futures(value: Any, session: Session, first: int) -> tuple[list[Buffer], list[Task]]:

@@ -13,6 +13,7 @@ from waiting import until
 from starling import Client, Event, Lock, Queue, StarlingError, Variable, default_client, wait
 from starling._core import shares
 from starling._protocol.call_format import StandIn
+from starling.datasets import Datasets, dump_with_futures
 
 SIZE = 100_000
 """Too large for a result to arrive with its completion."""
@@ -29,7 +30,46 @@ def slow_bytes(size: int) -> bytes:
     return bytes(size)
 
 
-def test_futures_keep_their_results_after_unpublishing(client: Client, other: Client) -> None:
+@pytest.fixture
+def _without_shares(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Publishes as earlier releases do."""
+
+    def publish(self: Datasets, name: str, value: object, override: bool) -> None:
+        pieces, outputs = dump_with_futures(value, self._session, first=1)
+        tasks = [self._session.scatter(name, pieces, b'{"durable": true}', is_listed=False), *outputs]
+        self._session.rpc("publish", name=name, tasks=[task.number for task in tasks])
+
+    monkeypatch.setattr(Datasets, "publish", publish)
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_futures_outlive_their_dataset_and_its_publisher(client: Client, other: Client, is_replaced: bool) -> None:
+    event = Event(client=client)
+    with Client(client.scheduler.address, set_as_default=False) as publisher:
+        pending = publisher.submit(lambda: event.wait() and bytes(SIZE))
+        publisher.publish_dataset(parts=[pending, publisher.scatter(bytes(SIZE + 1))])
+    parts = other.get_dataset("parts")
+    if is_replaced:
+        client.publish_dataset(parts=client.submit(abs, -1), override=True)
+        assert other.get_dataset("parts").result() == 1
+    client.unpublish_dataset("parts")
+    event.set()
+    assert other.gather(other.map(len, parts)) == list(map(len, other.gather(parts))) == [SIZE, SIZE + 1]
+    del parts
+    until(lambda: not client._session.rpc("data_sets"))
+
+
+def test_unpublishing_frees_unused_results_at_once(client: Client) -> None:
+    client.publish_dataset(first=client.submit(abs, -1), second=client.submit(abs, -2))
+    # An earlier release knows nothing of the dataset's share.
+    client._session.rpc("unpublish", name="first")
+    assert client._session.rpc("data_sets") != ["second"]
+    client.unpublish_dataset("second")
+    assert client._session.rpc("data_sets") == []
+
+
+@pytest.mark.usefixtures("_without_shares")
+def test_unpublishing_copies_the_results_of_a_dataset_without_a_share(client: Client, other: Client) -> None:
     client.publish_dataset(parts=[client.submit(slow_bytes, SIZE), client.scatter(bytes(SIZE + 1))])
     parts = other.get_dataset("parts")
     other.unpublish_dataset("parts")
@@ -39,6 +79,7 @@ def test_futures_keep_their_results_after_unpublishing(client: Client, other: Cl
     until(lambda: not client._session.rpc("data_sets"))
 
 
+@pytest.mark.usefixtures("_without_shares")
 def test_unpublishing_does_not_wait_forever(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shares, "_RETAIN_SECONDS", 0.01)
     client.publish_dataset(stuck=client.submit(abs, -1, pure=False, resources={"missing": 1}))

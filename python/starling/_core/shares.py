@@ -16,17 +16,19 @@ from starling._core.session import FINISHED, PENDING, RpcRequest, Session, Task
 PREFIX: Final = "starling.share/"
 _DONE_SUFFIX: Final = ".done"
 """Ends the name of a share whose tasks were all done when it was created."""
+_LEASES: Final = 2**32 - 1
+"""The capacity of a share's semaphore."""
 _STATUS_SECONDS: Final = 1.0
 """The longest wait for the status of such tasks. They may be running again, if their results were lost."""
 _RETAIN_SECONDS: Final = 10.0
 """The longest wait of :func:`retain` for pending tasks, and again for the copies."""
 
 
-def create(session: Session, tasks: Sequence[Task]) -> str:
+def create(session: Session, tasks: Sequence[Task], name: str | None = None) -> str:
     """Creates a linked share of these tasks, and returns its name."""
     # The output of a dataset is copied by a new task.
     is_done = all(task.status != PENDING and not hasattr(task, "dataset") for task in tasks)
-    name = PREFIX + uuid.uuid4().hex + _DONE_SUFFIX * is_done
+    name = name or PREFIX + uuid.uuid4().hex + _DONE_SUFFIX * is_done
     try:
         _rpc(session, "create", name=name, tasks=[task.number for task in tasks])
     except BaseException:
@@ -48,6 +50,13 @@ def open_tasks(session: Session, name: str, count: int) -> list[Task] | None:
 def unlink(session: Session, name: str) -> None:
     """Lets the cluster drop the share once no client has futures of it."""
     _rpc(session, "unlink", name=name)
+
+
+def drop(session: Session, name: str) -> None:
+    """Like :func:`unlink`, but drops an unused share at once, since this client may close before it collects any."""
+    unlink(session, name)
+    if not session.rpc("holders", name=name, leases=_LEASES):
+        session.rpc("unpublish", name=name)
 
 
 def retain(session: Session, tasks: Sequence[Task]) -> bool:

@@ -93,8 +93,7 @@ class DatasetMethods(ClientBase):
     def unpublish_dataset(self, name: str | list[str]) -> None:
         """Removes a dataset.
 
-        The futures that this client got from it keep their results, which are copied first. If they are pending, this
-        waits up to 10 seconds, and then warns. Those of other clients lose their results.
+        The futures that any client got from it keep their results, and pending ones go on computing.
 
         Parameters
         ----------
