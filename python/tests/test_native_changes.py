@@ -189,7 +189,7 @@ def test_probes_expect_what_the_engine_computes(engine):
 def test_only_the_probes_of_wrappers_need_a_client(monkeypatch):
     monkeypatch.setattr(native_hooks, "_has_clients", False)
     failed = {name for name in APPLICABLE if self_checks._run_probe(name, PROBES[name])}
-    # The seed is a default value of Dask, which stays after the last client.
+    # The seed is a default value of Dask, which only closing the client resets.
     assert failed | {"seeded sample"} == WRAPPER_PROBES.keys()
 
 

@@ -166,6 +166,21 @@ PATCHES: Final[dict[str, Patch]] = {
         "self",
         since=(2025, 4),
     ),
+    "sort_divisions": Patch(
+        f"{_FRAMES}._shuffle:_calculate_divisions",
+        "skips the shuffle of a sort only if its own partitions are in order, and have no missing keys",
+        _DASK_FAULT,
+        "frame, other, npartitions, ascending",
+        since=(2025, 4),
+        caller=f"{_FRAMES}._shuffle:_get_divisions",
+    ),
+    "merge_labels": Patch(
+        f"{_FRAMES}._collection:merge",
+        "joins on a column whose label is a number",
+        _DASK_FAULT,
+        "left, right, how, on, left_on, right_on, left_index, right_index",
+        in_place=True,
+    ),
     "tokenize_parquet": Patch(
         f"{_FRAMES}.io.parquet:ReadParquet.__dask_tokenize__",
         "names a read of many Parquet files without hashing each of its partitions",

@@ -65,12 +65,16 @@ def _apply_overrides(_: types.ModuleType) -> None:
             warnings.warn(problem, errors.VersionMismatchWarning, stacklevel=1)
         return
     with _lock:
-        if (hidden := dask.config.get(_HIDDEN_FRAMES_SETTING, None)) and _STARLING_FRAMES not in hidden:
-            dask.config.set({_HIDDEN_FRAMES_SETTING: [*hidden, _STARLING_FRAMES]})
+        if hidden := dask.config.get(_HIDDEN_FRAMES_SETTING, None):
+            others = [pattern for pattern in hidden if pattern != _STARLING_FRAMES]
+            dask.config.set({_HIDDEN_FRAMES_SETTING: [*others, _STARLING_FRAMES] if _overrides else others})
         for name in _applied.keys() - _overrides.keys():
             applied, previous = _applied.pop(name)
             if dask.config.get(name, None) == applied:
                 dask.config.set({name: previous})
+                # This key has no default, so that a None would hide the default of `dask.config.get`.
+                if name == "scheduler" and previous is None:
+                    dask.config.config.pop(name, None)
         for name, value in _overrides.items():
             applied, previous = _applied.get(name) or (None, dask.config.get(name, None))
             # Keep any value that the user has set since.

@@ -19,6 +19,7 @@ from starling._core import task_context
 from starling._dask_compat import import_hooks, patching, releases
 from starling._dask_compat.parquet_tokens import tokenize_parquet_read
 from starling._dask_compat.private_members import frame_class
+from starling._dask_compat.sort_samples import SampleSeed, keep_divisions
 from starling._dask_hooks.scheduler import client_of, find_resumable_client, is_starling
 
 if TYPE_CHECKING:
@@ -40,6 +41,7 @@ _TASK_HOOKS: Final = (
     ("simplify_set_index", "task_faults.simplify_set_index"),
     ("simplify_sort", "task_faults.simplify_sort"),
     ("resample_divisions", "task_faults.resample_divisions"),
+    ("sort_divisions", "sort_divisions.calculate_divisions"),
     ("lower_sort", "exchange.divisions.share_divisions"),
     ("lower_set_partition", "exchange.divisions.share_divisions"),
 )
@@ -61,11 +63,13 @@ _last_choice: Final[ContextVar[_SchedulerChoice | None]] = ContextVar("last_choi
 `compute` itself, which users may have imported by name."""
 
 _has_clients = False
+_sample_seed: Final = SampleSeed()
 
 
 def enable(has_clients: bool) -> None:
     global _has_clients
     _has_clients = has_clients
+    _sample_seed.set_fixed(has_clients)
     if has_clients:
         _install()
 
@@ -102,8 +106,10 @@ def _attach(_: types.ModuleType) -> None:
     patching.attach("parquet_task", functools.partial(_call_write_hook, "write_task"))
     patching.attach("parquet_barrier", functools.partial(_call_write_hook, "barrier_layer"))
     patching.attach("read_task", _read_task)
-    patching.modify("quantile_seed", _fix_seed)
-    patching.attach("tokenize_parquet", tokenize_parquet_read)
+    patching.modify("quantile_seed", _attach_seed)
+    patching.attach("lower_set_index", keep_divisions)
+    patching.attach("tokenize_parquet", _tokenize_parquet)
+    patching.attach("merge_labels", _merge)
     patching.attach("merge_meta", _merge_meta)
     for key in ("blockwise_meta", "assign_meta", "reduction_meta"):
         patching.attach(key, _shared_meta)
@@ -121,14 +127,24 @@ def _merge_meta(by_dask: Callable[[Any], Any], merge: Any) -> Any:
     return _shared_meta(functools.partial(merge_meta, by_dask), merge)
 
 
-def _fix_seed(defaults: dict[str, Any]) -> None:
-    """Fixes the seed of a sort's sample. Dask derives it from the input's name, which changes if the engine computes
-    the input."""
+def _merge(merge: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    if not _has_clients:
+        return merge(*args, **kwargs)
+    from starling._dask_compat.merge_labels import merge_on_lists
+
+    return merge_on_lists(merge, *args, **kwargs)
+
+
+def _tokenize_parquet(by_dask: Callable[[Any], Any], read: Any) -> Any:
+    return tokenize_parquet_read(by_dask, read) if _has_clients else by_dask(read)
+
+
+def _attach_seed(defaults: dict[str, Any]) -> None:
     from starling._frames.settings import find_outdated_package
 
     # `_dask_compat.expressions` may be what is importing dask.dataframe, so this must not need it.
     if not find_outdated_package():
-        defaults["random_state"] = 0
+        _sample_seed.attach(defaults)
 
 
 def _shuffle_layer(layer: Callable[..., Any], expression: Any, /, *args: Any, **kwargs: Any) -> Any:

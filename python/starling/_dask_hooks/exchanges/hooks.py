@@ -148,6 +148,8 @@ def _group_bag_in_one_stage(by_dask: Callable[..., Any], /, *args: Any, **kwargs
 
 def _keep_exchanges(lazify: Callable[..., Any], graph: Any) -> Any:
     """Dask rebuilds each task as an ordinary one, which a second optimization would fuse."""
+    if not p2p.is_enabled():
+        return lazify(graph)
     from starling._dask_compat.exchange import bundle_of, cuts_of
 
     return lazify(graph) | {key: node for key, node in graph.items() if bundle_of(node) or cuts_of(node)}

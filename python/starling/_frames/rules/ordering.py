@@ -39,7 +39,7 @@ def _check_tie_order(translate: Translator, expr: Expr, frame: Frame, keys: list
 def _sort_partitions(translate: Translator, expr: Expr, frame: Frame, keys: list[SortKey]) -> Frame:
     """Like :func:`_sort`, for a full sort, as opposed to a top-k."""
     if frame.partition and getattr(keys[0].value, "may_be_missing", False):
-        # If the partitions are already in order, Dask skips the shuffle, and missing keys stay in each partition.
+        # Missing keys move to one end only if the patch `sort_divisions` applies, which no probe can check.
         keys = [SortKey(DEPENDS_ON_SAMPLE if translate.is_optimized else NEEDS_OPTIMIZER)]
     return _sort(expr, frame, _check_tie_order(translate, expr, frame, keys))
 
