@@ -99,6 +99,8 @@ class Generator:
         if self.program.lines == ["late"] and self.chance(0.6):
             # Dask's tasks raise for most programs over this file, so its blanks are only compared with pandas.
             return self.apply([lambda: (self.missing_values(), {})])
+        if random.Random(f"numbered {self.seed}").random() < 0.1:
+            return self.numbered_program()
         if self.chance(0.2):
             # These programs are cheap, and no aggregation can mask a wrong expression.
             return self.apply([self.assign, self.assign, self.filter], attempts=3)
@@ -122,6 +124,32 @@ class Generator:
         before, after = (self.rng.choices([self.assign, self.filter], k=self.pick(0, 0, 1)) for _ in range(2))
         steps = [self.narrow, *before, *[self.merge] * self.pick(1, 1, 1, 2), *after]
         return self.apply([*steps, lambda: ("write_and_read(f)", PARTITION_DEPENDENT)], attempts=3)
+
+    def numbered_program(self):
+        """A program over columns whose labels are numbers, as in a CSV file without a header."""
+        first = self.pick(self.numbered_merge, self.numbered_merge, self.number_columns)
+        steps = [self.assign, self.filter, self.merge, self.group, self.group, self.distinct, self.sort, self.other]
+        steps += [self.number_columns, self.use_index, lambda: self.pick(*AGGREGATIONS)(self)]
+        return self.apply([first, *self.rng.choices(steps, k=self.pick(0, 1, 1, 2)), self.finish], attempts=3)
+
+    def number_columns(self):
+        columns = self.names(max_count=5)
+        return f"f[{columns}].rename(columns={dict(zip(columns, self.shuffled(range(5)), strict=False))})", {}
+
+    def numbered_merge(self):
+        """Each side's columns get numbers, which may collide. A key may keep its name."""
+        other, on = self.pick(*self.sources, "file", "pair"), self.keys(self.pick(1, 1, 2))
+        more = self.rng.sample(list(self.pandas_frames[other]), 2)
+        sides, keys = [], []
+        for name, columns, start in (("f", self.names(max_count=3), 0), (other, more, self.pick(0, 1, 5, 5, 5))):
+            columns = list(dict.fromkeys(on + columns))
+            labels = {it: it if self.chance(0.15) else number for number, it in enumerate(columns, start)}
+            rows = name + self.pick("", f"[{name}.n {self.pick('> 2', '< 0')}]")
+            sides.append(f"{rows}[{self.shuffled(columns)}].rename(columns={labels})")
+            keys.append([labels[key] for key in on])
+        left_on, right_on = (it[0] for it in keys) if len(on) == 1 and self.chance(0.5) else keys
+        how, options = self.pick(self.join_type(), "right", "outer"), self.dask_options(broadcast=[True, False])
+        return f"{sides[0]}.merge({sides[1]}, {how=}, {left_on=}, {right_on=}{options})", UNORDERED
 
     def apply(self, steps, attempts=1):
         for step in steps:
@@ -168,7 +196,7 @@ class Generator:
         """Random column names. Those with a `~` are float aggregates whose last digits may differ, and are not
         reused."""
         dtypes = self.program.model.dtypes
-        found = [name for name, dtype in dtypes.items() if kind in (None, family(dtype)) and "~" not in name]
+        found = [name for name, dtype in dtypes.items() if kind in (None, family(dtype)) and "~" not in str(name)]
         return self.rng.sample(found, self.rng.randint(1, min(max_count, len(found))))
 
     def keys(self, max_count=1):
@@ -223,7 +251,7 @@ class Generator:
     def merge(self):
         other, on = self.pick(*self.sources, "f", "f", "file", "pair"), self.keys(self.pick(1, 1, 2))
         columns = list(self.program.model if other == "f" else self.pandas_frames[other])
-        more = self.rng.sample([name for name in columns if "~" not in name], 2)
+        more = self.rng.sample([name for name in columns if "~" not in str(name)], 2)
         rows = other + self.pick("", f"[{other}.n > 2]") + str([self.shuffled(list(dict.fromkeys(on + more)))])
         left = f"f[{self.shuffled(list(dict.fromkeys(on + self.names(max_count=5))))}]"
         options = self.dask_options(broadcast=[True, False, 0.9], npartitions=[1, 2, 3, 7])

@@ -37,6 +37,7 @@ POOLS = {
 LATE_FIELDS = ["NA", "null", "1.5", "1e2", " 3", "+4", "007", "inf", "True", "9" * 20, '"5"']
 """Irregular values for the last rows of a CSV file, which Dask does not sample."""
 FILTERS = [("n", ">", -5), ("k", "in", [0, 1, -7]), ("s", "!=", "a"), ("x", "<=", 1.5), ("t", "!=", pd.Timestamp(0))]
+FILTERS += [("x", "in", [0.0, 0.5, 1.5, 2.5])]
 PADDING_BYTES = 9 * 2**20
 """More than the default of `starling.native-min-size`."""
 

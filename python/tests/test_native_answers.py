@@ -102,6 +102,40 @@ def test_the_filters_of_read_parquet_take_nat_for_an_early_time(tmp_path):
     assert dd.read_parquet(tmp_path / "t.parquet", filters=filters).n.sum().compute() == 1
 
 
+@pytest.mark.parametrize("zero", [0.0, -0.0, 0])
+def test_the_filter_in_tells_zeros_apart_as_in_dask(tmp_path, zero):
+    write_and_read(pd.DataFrame({"x": [0.0, -0.0, 1.0, 2.0], "n": [1, 2, 4, 8]}), tmp_path, 1)
+    total = dd.read_parquet(tmp_path, filters=[("x", "in", [zero, 2.0])]).n.sum()
+    assert total.compute() == total.compute(scheduler="sync")
+
+
+@pytest.mark.parametrize(
+    ("how", "labels"), [("right", (0, 3)), ("outer", (0, "id")), ("outer", ("shop", 0)), ("left", (2, 3))], ids=str
+)
+def test_a_join_on_numbered_columns_fills_the_left_key(how, labels):
+    sales = pd.DataFrame({labels[0]: [1, 2, 2, 9], "cost": 1.0})
+    shops = pd.DataFrame({labels[1]: [5, 2, 1, 7], "size": 2.0})
+    options = {"how": how, "left_on": labels[0], "right_on": labels[1]}
+    total = dd.from_pandas(sales, 2).merge(dd.from_pandas(shops, 2), **options).groupby(labels[0])["size"].sum()
+    expected = sales.merge(shops, **options).groupby(labels[0])["size"].sum()
+    assert_series_equal(total.compute(), expected)
+    assert outcomes == {"native": 1}
+    assert_series_equal(total.compute(scheduler="sync"), expected)
+
+
+def test_a_join_on_the_column_0_ignores_other_common_columns():
+    left, right = pd.DataFrame({0: [1, 2], 1: [3, 4]}), pd.DataFrame({0: [2, 1], 1: [5, 6]})
+    assert len(dd.from_pandas(left, 2).merge(dd.from_pandas(right, 2), on=0)) == 2
+
+
+def test_a_join_on_a_numbered_column_that_gets_a_suffix():
+    left, right = pd.DataFrame({1: [1, 2], 2: [3, 4]}), pd.DataFrame({1: [7, 8], 3: [2, 5]})
+    options = {"how": "right", "left_on": 1, "right_on": 3}
+    joined = dd.from_pandas(left, 1).merge(dd.from_pandas(right, 1), **options)
+    assert "numbered column" in starling.explain(joined)
+    assert_frame_equal(joined.compute(), left.merge(right, **options))
+
+
 def test_the_filter_not_equal_keeps_nulls_as_in_dask(tmp_path):
     write_and_read(pd.DataFrame({"word": ["a", None, "b", None], "n": [1, 2, 4, 8]}), tmp_path, 2)
     total = dd.read_parquet(tmp_path, filters=[("word", "!=", "a")]).n.sum()

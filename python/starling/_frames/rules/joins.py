@@ -77,13 +77,26 @@ def _merge(translate: Translator, expr: Expr) -> Frame:
 
     keys = [_merged_key(expr.how, *pair) for pair in zip(left.keys, right.keys, strict=True)]
     shared = {label: key for label, other, key in zip(left.on, right.on, keys, strict=False) if label == other}
-    columns = [shared.get(label, value) for label, value in zip(left.labels, left.frame.columns, strict=True)]
+    left_keys = shared | _filled_keys(expr.how, left, right, keys)
+    columns = [left_keys.get(label, value) for label, value in zip(left.labels, left.frame.columns, strict=True)]
     columns += [value for label, value in zip(right.labels, right.frame.columns, strict=True) if label not in shared]
     frame = _join_layout(translate, expr, left, right)
     frame = replace(frame, columns=(*columns, *frame.columns), index=left.frame.index, origin=expr._name)
     frame = translate.select(frame, join, is_costly=True)
     frame, merge_call_ids = replace(frame, columns=frame.columns[: len(columns)]), frame.columns[len(columns) :]
     return frame if expr.right_index else translate.number_rows(expr, frame, merge_call_ids)
+
+
+def _filled_keys(how: str, left: _JoinSide, right: _JoinSide, keys: list[Value]) -> dict[Any, Value]:
+    """The left keys that pandas fills from right keys with other labels. It does so unless both labels are strings."""
+    filled = {
+        label: key
+        for label, other, key in zip(left.on, right.on, keys, strict=False)
+        if label != other and not (isinstance(label, str) and isinstance(other, str))
+    }
+    # If the left key gets a suffix, pandas inserts the filled one as a further column.
+    require(filled.keys().isdisjoint(right.labels), "a merge on a numbered column that the other frame also has")
+    return filled if how in ("right", "outer") else {}
 
 
 def _require_supported_index_join(expr: Expr, left: _JoinSide, right: _JoinSide) -> None:

@@ -127,7 +127,10 @@ class _Dataset:
         require(not self._may_have_nat(name), "a filter on times that may be NaT, which is a time for pyarrow")
         column = require_column(self.column(name, meta.dtypes[name]))
         if comparison == "in":
-            return operators.is_in(value, column).condition
+            condition = operators.is_in(value, column).condition
+            # pyarrow compares bits here, and also skips row groups by the sign of the zero in their statistics.
+            require(column.kind is not Kind.FLOAT or all(item != 0 for item in value), "the filter `in` with a zero")
+            return condition
         require(column.kind is not Kind.FLOAT or (column.dtype == FLOAT64 and comparison != "!="), "these filters")
         require(not getattr(value, "nanosecond", 0), "a filter with nanoseconds, which pyarrow drops")
         test = operators.binary(_FILTERS[comparison], column, literal(value))
