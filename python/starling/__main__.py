@@ -22,7 +22,7 @@ are Starling.
 --resume DIR saves results in a shared folder or an object store, and skips the tasks that an earlier run has finished.
 Exit code 0 empties the journal. --describe-journal says what it holds.
   --resume-limit SIZE  the maximum size of the journal, such as 100GB
-  --resume-anyway      keeps the saved results, although packages or modules have changed
+  --resume-anyway      keeps the saved results, although packages, modules, variables or the script's name have changed
   --start-over         discards them
 
 scheduler and worker take the options of `dask scheduler` and `dask worker`.
@@ -34,9 +34,9 @@ def main() -> None:
     """Runs the script, module or code given on the command line."""
     as_distributed()
     if sys.argv[1:] and sys.argv[1].startswith(("--resume", "--start-over", "--describe-journal")):
-        from starling._client import resume_command
+        from starling._resume import command
 
-        resume_command.run(_run_program)
+        command.run(_run_program)
     else:
         _run_program()
 

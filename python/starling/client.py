@@ -187,6 +187,8 @@ class Client(
             self.cluster = address
             self._session = address._companion.session
         elif address is None and scheduler_file is None:
+            if resume is not None and options.get("processes", True):
+                options["env"] = {**(options.get("env") or {}), task_context.OBSERVE_VARIABLE: "1"}
             self.cluster = self._owned = LocalCluster(timeout=timeout, **options)
             self._session = self.cluster._companion.session
         elif address is not None and not (secret_file or insecure) and (task_client := _client_of_task_at(address)):

@@ -199,7 +199,7 @@ def _submit(
     tasks = TaskGraph(graph, dict.fromkeys(keys), annotations, options, keeps_futures, has_named_layer)
     target = Target(client, is_local=type(client.cluster) is LocalCluster)
     if (job := client._active_job()) is not None:
-        from starling._graph.resume.planning import ResumePlan
+        from starling._resume.planning import ResumePlan
 
         with paused_gc():
             tasks.resume_plan = ResumePlan(job, tasks, target)

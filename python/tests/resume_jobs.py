@@ -8,6 +8,7 @@ from __future__ import annotations
 import dataclasses
 import hashlib
 import importlib.util
+import logging
 import random
 import subprocess
 import sys
@@ -36,8 +37,10 @@ def job(units_per_task: int = 1) -> Callable[[Any], Any]:
 def work(value: Any) -> Any:
     """One unit of costly work."""
     time.sleep(0.03)
-    with open(LOG, "a") as log:
-        log.write("done\n")
+    # Unlike other appends, a log keeps the lines of repeated tasks.
+    handler = logging.FileHandler(LOG)
+    handler.handle(logging.makeLogRecord({"msg": "done"}))
+    handler.close()
     return value
 
 

@@ -1,11 +1,13 @@
-"""Resumed writes to Zarr stores, and the tests of `test_resume_files.py` in S3. It needs zarr, tables, s3fs and
-moto[server]. `upstream/check --quick` runs a few cases, which need only the first two.
+"""Resumed reads and writes of Zarr stores and rasters, and the tests of `test_resume_files.py` in S3. It needs the
+packages of `upstream/requirements.txt`, and for S3, s3fs and moto[server]. `upstream/check --quick` runs a few cases.
 
 pytest tests/resume_stores.py
 """
 
 from __future__ import annotations
 
+import os
+import shlex
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -154,6 +156,97 @@ def test_a_store_of_somebody_else_is_refused_in_each_run(runs: Runs, store: Stor
     assert values_in(store) == [1] * 4
 
 
+def test_the_default_mode_keeps_what_somebody_else_has_added(runs: Runs, store: Store) -> None:
+    runs.run(lambda: save(dataset(costly(runs)), store))
+    save(dataset(np.ones(8)).rename(v="checked"), store, mode="a")
+    before = store.files("out")
+    with pytest.raises(ResumeError, match="something else has added checked since"):
+        runs.run(lambda: save(dataset(costly(runs)), store))
+    assert store.files("out") == before
+    assert runs.run(lambda: save(dataset(costly(runs)), store, mode="w"), finish=True) == 0
+    assert not any(name.startswith("checked") for name in store.files("out"))
+
+
+def test_a_store_with_groups_continues_in_the_default_mode(runs: Runs, store: Store) -> None:
+    def program() -> None:
+        for group in (None, "a/b"):
+            save(dataset(costly(runs)), store, group=group)
+
+    runs.crash(program, 6)
+    assert (runs.run(program, finish=True), values_in(store)) == (2, list(range(1, 9)))
+
+
+def test_a_half_done_append_that_the_script_skips_stops_the_job(runs: Runs, store: Store) -> None:
+    def program() -> None:
+        if len(values_in(store)) < 8:
+            save(dataset(costly(runs, 4, 8), 4), store, append_dim="t")
+
+    save(dataset(np.arange(4.0)), store, encoding={"v": {"chunks": (2,)}})
+    runs.crash(program, 1)
+    with pytest.raises(ResumeError, match=r"has left a write to .*out half done"):
+        runs.run(program, finish=True)
+
+
+def test_the_advised_command_undoes_an_append(runs: Runs, tmp_path: Path) -> None:
+    save(dataset(np.arange(4.0)), store := Store(str(tmp_path)), encoding={"v": {"chunks": (2,)}})
+    runs.run(lambda: save(dataset(costly(runs, 4, 8), 4), store, append_dim="t"))
+    with pytest.raises(ResumeError) as refusal:
+        runs.run(lambda: save(dataset(costly(runs, 8, 12), 8), store, append_dim="t"))
+    exec(shlex.split(str(refusal.value).split("`")[1])[2], {})
+    assert values_in(store) == [0, 1, 2, 3]
+
+
+@pytest.mark.parametrize("kind", ["icechunk", "obstore"])
+def test_reads_through_other_stores_continue_until_their_data_changes(runs: Runs, store: Store, kind: str) -> None:
+    import icechunk
+    import obstore.store
+
+    if kind == "obstore" and store.options:
+        options = {"access_key_id": "test", "secret_access_key": "test", "client_options": {"allow_http": True}}
+        files = obstore.store.from_url(store / "in", endpoint=store.options["endpoint_url"], **options)
+    elif kind == "obstore":
+        files = obstore.store.LocalStore(store / "in", mkdir=True)
+    else:
+        repository = icechunk.Repository.create(icechunk.local_filesystem_storage(str(runs.folder / "in")))
+
+    def write(values: list[float]) -> None:
+        session = repository.writable_session("main") if kind == "icechunk" else None
+        target = session.store if session else zarr.storage.ObjectStore(files)
+        zarr.create_array(target, name="v", data=np.array(values), chunks=(2,), overwrite=True)
+        if session:
+            session.commit("values")
+
+    def program() -> float:
+        is_icechunk = kind == "icechunk"
+        source = repository.readonly_session("main").store if is_icechunk else zarr.storage.ObjectStore(files, read_only=True)
+        array = da.from_zarr(zarr.open_array(source, path="v", mode="r"))
+        return array.map_blocks(runs.work, meta=np.ones(0)).sum().compute()
+
+    write([1.0] * 4)
+    assert (runs.run(program), runs.run(program), runs.summary.reasons) == (2, 0, {})
+    write([1.0, 1.0, 1.0, 2.0])
+    assert (runs.run(program) > 0, runs.result) == (True, 5)
+
+
+@pytest.mark.filterwarnings("ignore:.*geotransform")
+def test_a_raster_that_a_task_opens_is_an_input(runs: Runs, tmp_path: Path) -> None:
+    import rasterio
+
+    path, work = os.fsencode(tmp_path / "a.tif"), runs.work
+
+    def write(value: int) -> None:
+        with rasterio.open(path.decode(), "w", "GTiff", 1, 1, 1, dtype="uint8") as file:
+            file.write(np.full((1, 1, 1), value, "uint8"))
+
+    def program() -> int:
+        return get_client().submit(lambda: work(rasterio.open(path.decode()).read().item())).result()
+
+    write(1)
+    assert (runs.run(program), runs.run(program)) == (1, 0)
+    write(2)
+    assert (runs.run(program), runs.result) == (1, 2)
+
+
 def test_another_layout_starts_over(runs: Runs, store: Store) -> None:
     runs.run(lambda: save(dataset(costly(runs)), store))
     runs.run(lambda: save(dataset(costly(runs).rechunk(4)), store))
@@ -270,14 +363,16 @@ def test_tasks_that_write_regions_themselves_run_again(runs: Runs, store: Store)
         block = xr.Dataset({"v": ("t", work(np.arange(start, start + 4.0)))})
         block.to_zarr(url.decode(), storage_options=options, region={"t": slice(start, start + 4)})
 
-    def program() -> None:
+    def program(starts: tuple[int, ...] = (0, 4)) -> None:
         save(dataset(da.zeros(8, chunks=2)), store, mode="w", compute=False)
-        get_client().gather(get_client().map(fill, [0, 4]))
+        get_client().gather(get_client().map(fill, starts))
 
     runs.run(program)
     store.fs.rm(store / "out", recursive=True)
-    assert runs.run(program, finish=True) == 2
+    assert runs.run(program) == 2
     assert values_in(store) == list(range(8))
+    runs.run(lambda: program((4,)), finish=True)
+    assert values_in(store) == [-1] * 4 + [4, 5, 6, 7]
 
 
 def test_store_continues_unless_the_program_clears_its_array(runs: Runs, store: Store) -> None:
@@ -319,5 +414,5 @@ def test_only_the_tasks_of_changed_chunks_run_again(runs: Runs, store: Store, re
     assert (runs.run(program), runs.run(program)) == (12, 0)
     open_array(store, "in/v", "r+")[3] = 0.5
     store.fs.rm_file(store / "in/v/11")
-    assert (runs.run(program), runs.summary.changed_inputs) == (2, 2)
+    assert (runs.run(program), len(runs.summary.changed_inputs)) == (2, 2)
     assert values_in(store) == [0, 1, 2, 0.5, *range(4, 22), -1, -1]

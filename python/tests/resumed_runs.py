@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
+import posix
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -20,17 +22,22 @@ class Crash(Exception):
     pass
 
 
+def count_call(log: bytes) -> None:
+    """Adds a byte to a file. What `logging` writes is not an output of the task."""
+    handler = logging.FileHandler(log)
+    handler.handle(logging.makeLogRecord({"msg": ""}))
+    handler.close()
+
+
 class Work(NamedTuple):
-    """The costly step of a program. Its folder is given as bytes, which are not stamped."""
+    """The costly step of a program. It uses `posix`, so its files are not inputs of the task."""
 
     folder: bytes
 
     def __call__(self, value: Any) -> Any:
-        folder = Path(os.fsdecode(self.folder))
-        if (folder / "log").stat().st_size >= int((folder / "limit").read_text()):
+        if posix.stat(self.folder + b"/log").st_size >= posix.stat(self.folder + b"/limit").st_size:
             raise Crash
-        with (folder / "log").open("a") as log:
-            log.write(".")
+        count_call(self.folder + b"/log")
         # The result of a shorter task is saved later.
         time.sleep(0.003)
         return value
@@ -45,9 +52,9 @@ class Runs:
         self.reasons: list[str] = []
 
     @contextlib.contextmanager
-    def client(self, limit: int = 10**6) -> Iterator[Client]:
+    def client(self, limit: int = 10**4) -> Iterator[Client]:
         (self.folder / "log").write_text("")
-        (self.folder / "limit").write_text(str(limit))
+        (self.folder / "limit").write_bytes(bytes(limit))
         with Client(self.cluster, resume=self.journal) as client:
             try:
                 yield client

@@ -24,15 +24,16 @@ import numpy as np
 import pandas as pd
 import pytest
 import resume_kills
+from resumed_runs import count_call
 from waiting import until
 
 import starling
 from starling import Client, LocalCluster, ResumeError
-from starling._core.resume import lease
-from starling._core.resume.description import describe
-from starling._core.resume.hashing import Facts, Hasher
-from starling._protocol.journal import records
-from starling._protocol.journal.folder import LocalFolder
+from starling._resume import lease
+from starling._resume.description import describe
+from starling._resume.fingerprints.hashing import Facts, Hasher
+from starling._resume.journal import records
+from starling._resume.journal.folder import LocalFolder
 
 PACKAGE = Path(starling.__file__).parent.parent
 
@@ -43,18 +44,21 @@ def cluster() -> Iterator[LocalCluster]:
         yield cluster
 
 
-class Counted:
-    """A costly function that returns its first argument. Its log is not a path to Starling, since it is bytes."""
+Counted = Any
 
-    def __init__(self, log: Path) -> None:
-        self.log = os.fsencode(log)
-        log.touch()
 
-    def __call__(self, value: Any, *others: Any) -> Any:
-        time.sleep(0.004)
-        with open(self.log, "ab") as log:
-            log.write(b".")
-        return value
+def counted_work(log: bytes, value: Any, *others: Any) -> Any:
+    time.sleep(0.004)
+    count_call(log)
+    return value
+
+
+def counted(log: Path) -> Counted:
+    """A costly function that returns its first argument."""
+    work: Any = functools.partial(counted_work, os.fsencode(log))
+    work.log = os.fsencode(log)
+    log.touch()
+    return work
 
 
 @dataclasses.dataclass
@@ -83,7 +87,7 @@ class Runs:
 
 @pytest.fixture
 def run(cluster: LocalCluster, tmp_path: Path) -> Runs:
-    return Runs(cluster, tmp_path / "journal", Counted(tmp_path / "calls"))
+    return Runs(cluster, tmp_path / "journal", counted(tmp_path / "calls"))
 
 
 def mapped(work: Counted, values: Any) -> Callable[[Client], Any]:
@@ -98,16 +102,17 @@ def test_only_new_and_changed_futures_run_again(run: Runs, capsys: pytest.Captur
     assert "starling: resumed 4 of 5 tasks" in capsys.readouterr().err
 
 
-def test_a_function_with_very_many_files_runs_again_and_says_why(run: Runs, tmp_path: Path) -> None:
-    work, files = run.work, [str(tmp_path / f"{number}.txt") for number in range(501)]
+def test_a_function_with_very_many_files_depends_on_those_that_it_reads(run: Runs, tmp_path: Path) -> None:
+    work, files = run.work, tuple(str(tmp_path / f"{number}.txt") for number in range(501))
     for file in files:
         Path(file).write_text("text")
 
     def read(number: int) -> str:
         return work(Path(files[number]).read_text())
 
-    assert [(run(mapped(read, range(2))), run.calls) for _ in range(2)] == [(["text"] * 2, 2)] * 2
-    assert "pass each task its own files" in " ".join(run.summary.reasons)
+    run(mapped(read, range(4)))
+    Path(files[0]).write_text("next")
+    assert (run(mapped(read, range(4))), run.calls) == (["next", "text", "text", "text"], 1)
 
 
 def test_a_dependent_of_mapped_futures_and_scattered_data_is_resumed(run: Runs) -> None:
@@ -230,7 +235,7 @@ def test_a_changed_input_revokes_the_dependents_of_an_unsaved_task(run: Runs, tm
 
     assert (run(program), run(program), run.calls) == ((b"1", b"1"), (b"1", b"1"), 0)
     paths[1].write_text("22")
-    assert (run(program), run.calls, run.summary.changed_inputs) == ((b"1", b"2"), 1, 1)
+    assert (run(program), run.calls, run.summary.changed_inputs) == ((b"1", b"2"), 1, {str(paths[1])})
     assert (run(program), run.calls) == ((b"1", b"2"), 0)
 
 
@@ -248,7 +253,8 @@ def test_a_deleted_output_is_written_again_and_a_shared_log_may_grow(run: Runs, 
     run(program)
     paths[1].unlink()
     run(program)
-    assert (paths[1].read_text(), run.calls, run.summary.changed_outputs) == ("done", 1, 1)
+    assert (paths[1].read_text(), run.calls, run.summary.changed_outputs) == ("done", 1, {str(paths[1])})
+    assert (tmp_path / "log").read_text() == "written\n" * 3
 
 
 def test_a_shared_output_that_was_overwritten_is_written_again(run: Runs, tmp_path: Path) -> None:
@@ -494,13 +500,11 @@ def test_the_limit_or_a_full_disk_gives_one_warning(run: Runs, is_full: bool) ->
 
 
 @pytest.mark.full_program
-def test_a_changed_module_or_plugin_stops_the_run_with_a_choice(
-    run: Runs, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_changed_module_or_plugin_stops_the_run_with_a_choice(run: Runs, tmp_path: Path) -> None:
     (tmp_path / "resumed_module.py").write_text("RATE = 1")
-    monkeypatch.syspath_prepend(tmp_path)
-    importlib.invalidate_caches()
-    function = make_function("def f(work, imports=False):\n if imports: import resumed_module\n return work(1)")
+    # Only the worker imports it, and without an import statement.
+    load = f"import sys; sys.path.append({str(tmp_path)!r})"
+    function = make_function(f"def f(work):\n {load}\n __import__('resumed_module')\n return work(1)")
 
     def program(client: Client) -> Any:
         return client.submit(function, run.work).result()
@@ -511,7 +515,7 @@ def test_a_changed_module_or_plugin_stops_the_run_with_a_choice(
 
     run(program)
     (tmp_path / "resumed_module.py").write_text("RATE = 2")
-    with pytest.raises(ResumeError, match=r"the module resumed_module has changed.*--resume-anyway.*--start-over"):
+    with pytest.raises(ResumeError, match=r"the module .*resumed_module.py has changed.*--resume-anyway.*--start-over"):
         run(repr)
     assert (run(program, resume_anyway=True), run.calls) == (1, 0)
     assert (run(program, start_over=True), run.calls) == (1, 1)
@@ -544,7 +548,7 @@ def test_a_folder_that_others_can_write_is_refused(run: Runs) -> None:
 @pytest.mark.full_program
 def test_sigterm_saves_the_backlog(run: Runs) -> None:
     def stop_saving_in_background() -> None:
-        importlib.import_module("starling._worker.saving")._BACKLOG_PER_TICK = 0
+        importlib.import_module("starling._resume.saving")._BACKLOG_PER_TICK = 0
 
     with Client(n_workers=1, threads_per_worker=1, resume=run.journal) as client:
         pid = client.submit(lambda: stop_saving_in_background() or os.getpid()).result()
@@ -554,11 +558,11 @@ def test_sigterm_saves_the_backlog(run: Runs) -> None:
 
 
 def test_a_journal_in_an_object_store(tmp_path: Path) -> None:
-    work, values = Counted(tmp_path / "calls"), [1, bytes(10_000)]
+    work, values = counted(tmp_path / "calls"), [1, bytes(10_000)]
     for _ in range(2):
         with Client(processes=False, n_workers=1, resume="memory://journal") as client, dask.annotate(resume=True):
             assert mapped(work, values)(client) == values
-            sys.modules["starling._worker.saving"].saver.sync()
+            sys.modules["starling._resume.saving"].saver.sync()
     assert os.path.getsize(work.log) == 2
     client.finish_resume()
     assert describe("memory://journal") is None
@@ -591,7 +595,7 @@ def test_the_launcher_keeps_the_journal_until_exit_code_0(tmp_path: Path) -> Non
     assert launch("--resume", "journal", "-c", "pass", SLURM_STEP_NUM_TASKS="2").returncode == 0
     assert os.listdir(tmp_path / "journal"), "a rank without a client must leave the journal alone"
     assert "needs --resume DIR" in launch("--start-over", "-c", "").stderr
-    check = "import sys; print([it for it in sys.modules if '.resume.' in it or '.journal' in it])"
+    check = "import sys; print([it for it in sys.modules if '_resume' in it])"
     assert launch("-c", check).stdout == "[]\n"
 
 
@@ -607,7 +611,7 @@ def test_a_result_of_the_engine_is_reused_whole_until_its_file_changes(
             "native"
         ] - before
 
-    monkeypatch.setattr("starling._graph.resume.whole_results._SAVED_SECONDS_MIN", 0)
+    monkeypatch.setattr("starling._resume.whole_results._SAVED_SECONDS_MIN", 0)
     with dask.config.set({"starling.native": "require"}):
         for count in (2, 3):
             pd.DataFrame({"k": 0, "x": [1] * count}).to_parquet(tmp_path / "rows.parquet")

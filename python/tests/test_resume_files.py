@@ -104,7 +104,7 @@ def test_a_deleted_dataset_and_a_changed_file_are_written_again(runs: Runs, stor
     assert runs.run(program) == PARTS
     store.write("out/part.1.parquet", b"torn")
     store.write("out/other.parquet", rows(100).to_parquet())
-    assert (runs.run(program), runs.summary.changed_outputs) == (1, 1)
+    assert (runs.run(program), len(runs.summary.changed_outputs)) == (1, 1)
     assert numbers_in(store) == list(range(2 * PARTS))
 
 
@@ -222,7 +222,7 @@ def test_only_the_tasks_of_changed_files_run_again(runs: Runs, store: Store, rea
     write_inputs(store, kind)
     assert (runs.run(program), runs.run(program)) == (PARTS, 0)
     write_inputs(store, kind, [0], key=9)
-    assert (runs.run(program), runs.summary.changed_inputs, runs.result.count("9")) == (1, 1, 2)
+    assert (runs.run(program), len(runs.summary.changed_inputs), runs.result.count("9")) == (1, 1, 2)
     write_inputs(store, kind, [PARTS], key=9)
     assert runs.run(program) == 1
     store.fs.rm_file(store / f"in/{PARTS}.{kind}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import warnings
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from starling._core import event_loop, task_context
 from starling._core.assignable import assignable_property
@@ -14,7 +14,7 @@ from starling._core.key_scope import KeyScope
 from starling._core.session import Session
 
 if TYPE_CHECKING:
-    from starling._core.resume.job import Job
+    from starling._resume.job import Job
     from starling.cluster import Cluster
 
 
@@ -27,6 +27,10 @@ class ClientBase:
     _key_scope = KeyScope()
     _job: Job | None = None
     """The resumable job, if the client has a journal."""
+    _launcher_job: ClassVar[Job | None] = None
+    """The job of `python -m starling --resume`, which all clients of the program share."""
+    _open_launcher_job: ClassVar[Callable[[], Job] | None] = None
+    """Sets that job, if the launcher leaves this to the first client."""
     _is_async = False
     """True for a client that was created with `asynchronous=True`."""
 

@@ -14,6 +14,8 @@ from starling._core import thread_context
 if TYPE_CHECKING:
     from starling._worker.slot import Slot, Worker
 
+OBSERVE_VARIABLE: Final = "STARLING_OBSERVE_FILES"
+"""Set for the workers of a resumable job, so that they observe what the user's modules read from the start."""
 functions_by_thread: Final[dict[int, Callable[..., Any]]] = {}
 """The function of each running task."""
 client_threads: Final[set[int]] = set()

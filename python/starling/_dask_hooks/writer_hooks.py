@@ -23,7 +23,7 @@ _WRAPPERS: Final = {
     "to_hdf": "appenders.write_hdf",
     "to_sql": "appenders.write_sql",
 }
-"""Each patch, with its wrapper in `resume/`."""
+"""Each patch, with its wrapper in `_resume/dask_io/`."""
 
 
 @functools.cache
@@ -37,10 +37,10 @@ def install() -> None:
 def _write(wrapper: str, write: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     if (client := find_resumable_client()) is None or (job := client._active_job()) is None:
         return write(*args, **kwargs)
-    from starling._dask_hooks.resume.run import Run
+    from starling._resume.dask_io.run import Run
 
     call = inspect.signature(write).bind(*args, **kwargs)
     call.apply_defaults()
     module, name = wrapper.split(".")
-    function = getattr(importlib.import_module(f"starling._dask_hooks.resume.{module}"), name)
-    return function(Run(job, client._fingerprint_collections), write, call)
+    function = getattr(importlib.import_module(f"starling._resume.dask_io.{module}"), name)
+    return Run(job, client._fingerprint_collections).call(function, write, call)

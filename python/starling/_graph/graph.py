@@ -11,7 +11,7 @@ from starling._dask_compat.graphs import Alias, GraphNode
 from starling._dask_compat.lazy_tasks import ChainTask
 
 if TYPE_CHECKING:
-    from starling._graph.resume.planning import ResumePlan
+    from starling._resume.planning import ResumePlan
 
 Key: TypeAlias = Any
 Item: TypeAlias = int | tuple[tuple[int, int], ...]

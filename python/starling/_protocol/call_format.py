@@ -28,9 +28,10 @@ that pickle, which is 0 if the function is an input."""
 _CACHEABLE: Final = 1
 _AS_DISTRIBUTED: Final = 2
 """The flag of a client that has called `as_distributed`."""
-HAS_TICKET: Final = 4
-HAS_URGENT_TICKET: Final = 8
-"""The flags of a call whose result may be saved in a journal. See `journal/tickets.py`."""
+HAS_TICKET: Final = 8
+"""The flag of a call that is recorded in a journal. See `_resume/journal/tickets.py`."""
+TICKET_FLAGS: Final = HAS_TICKET | 4
+"""The tickets of protocol 11 have the flag 4, and are ignored."""
 GUARDED: Final = 16
 """The flag of :data:`GUARD`. `call_bundles.py` has the higher flags."""
 _PYTHON: Final = sys.version_info[:2]

@@ -33,6 +33,10 @@ def main() -> None:
         os.close(descriptor)
     ending.watch(node_socket, task_context.is_waiting_for_tasks)
     _os.raise_oom_score()
+    if os.environ.get(task_context.OBSERVE_VARIABLE):
+        from starling._resume.observing import hooks
+
+        hooks.install_in_worker()
     environment.prepare()
     slot.serve(Connection(node_socket))
     ending.finish()

@@ -43,8 +43,8 @@ from starling.plugins import _host as plugin_host
 from starling.plugins._preload import Preload
 
 if TYPE_CHECKING:
+    from starling._resume.recording import Recording
     from starling._worker.environment_processes import EnvironmentProcesses
-    from starling._worker.saving import Recording
     from starling.client import Client
 _SLOT_FRAME_KINDS: Final = (wire.HELLO, wire.CANCEL, wire.INPUT, wire.INPUTS, wire.RUN, wire.INVOKE, wire.UNPIN)
 """The frame kinds addressed to the slot itself, rather than to a client inside it."""
@@ -204,6 +204,7 @@ class Slot:
             stack_history.start()
         if job_signals.received and len(self._running) == 1:
             job_signals.received.clear()
+        recording = None
         try:
             flags = whole_call[2] if isinstance(whole_call, bytes) else whole_call.peek(2) or 0
             if flags & call_bundles.HAS_BUNDLE and (attachment := call_bundles.attachment_of(call, inputs)):
@@ -215,7 +216,8 @@ class Slot:
                 self._uses[thread] = [importer.Use(bundle, notify_sender, attachment.sets_up)]
             elif importer.has_unused:
                 importer.hide_unused()
-            recording = _recording_class()(whole_call, flags) if flags & call_format.HAS_TICKET else None
+            if flags & call_format.TICKET_FLAGS == call_format.HAS_TICKET:
+                recording = _recording_class()(whole_call)
             if plugin_host.observers and (key := task_keys.observed_key(whole_call)) is not None:
                 with plugin_host.observed(key):
                     return _run(number, call, inputs, thread, recording)
@@ -227,6 +229,8 @@ class Slot:
             name = call_format.name_of(functions_by_thread[thread])
             return raised_frame(number, error, name, reschedule_request(error, whole_call)), -1
         finally:
+            if recording is not None:
+                recording.close()
             del self._running[thread], functions_by_thread[thread], task_keys.calls_by_thread[thread]
             if self._uses:
                 for use in reversed(self._uses.pop(thread, ())):
@@ -353,7 +357,7 @@ def _next_call(calls: queue.SimpleQueue[Call | None]) -> Call | None:
 
 @functools.cache
 def _recording_class() -> type[Recording]:
-    from starling._worker.saving import Recording
+    from starling._resume.recording import Recording
 
     return Recording
 

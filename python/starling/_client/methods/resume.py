@@ -6,7 +6,7 @@ import functools
 import os
 import re
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any
 
 from starling._core import task_context
 from starling._core.client_base import ClientBase
@@ -17,18 +17,14 @@ from starling._protocol.event_format import JOURNAL_TOPIC
 from starling.local_cluster import LocalCluster
 
 if TYPE_CHECKING:
-    from starling._core.resume.job import Job
     from starling._core.session import Session
+    from starling._resume.job import Job
 
 
 class ResumeMethods(ClientBase):
     """A mixin of :class:`starling.Client`."""
 
     _subscriptions: Subscriptions
-    _launcher_job: ClassVar[Job | None] = None
-    """The job of `python -m starling --resume`, which all clients of the program share."""
-    _open_launcher_job: ClassVar[Callable[[], Job] | None] = None
-    """Sets that job, if the launcher leaves this to the first client."""
 
     @property
     def is_resuming(self) -> bool:
@@ -38,7 +34,8 @@ class ResumeMethods(ClientBase):
     @awaitable
     def finish_resume(self) -> None:
         """Declares the job finished, and empties its journal, so that the next run starts afresh. Later tasks are not
-        saved. Without a journal, this does nothing.
+        saved. Without a journal, this does nothing. Raises :class:`ResumeError`, and keeps the journal, if files remain
+        that an unbroken run would not have written.
 
         Examples
         --------
@@ -55,15 +52,15 @@ class ResumeMethods(ClientBase):
     ) -> None:
         job = None
         if not task_context.current_slot():
-            open_job = ResumeMethods._open_launcher_job
+            open_job = ClientBase._open_launcher_job
             job = self._launcher_job or (open_job() if open_job else None)
         if location is None and (limit is not None or resume_anyway or start_over):
             raise TypeError("resume_limit, resume_anyway and start_over need a journal: give resume=FOLDER")
         if location is None and (job is None or not job.belongs_to_process()):
             return
-        from starling._core.resume.job import Job, Options
-        from starling._dask_hooks.resume import rule_tables
-        from starling._protocol.journal.folder import open_folder
+        from starling._resume.dask_io import rule_tables
+        from starling._resume.job import Job, Options
+        from starling._resume.journal.folder import open_folder
 
         if location is not None and (job is None or open_folder(location).location != job.root.location):
             job = Job(Options(location, limit, resume_anyway, start_over))
@@ -84,7 +81,7 @@ class ResumeMethods(ClientBase):
 
     def _fingerprint_collections(self, collections: Sequence[Any], with_stamps: bool = False) -> bytes | None:
         """For the layers below `_graph`. The client must have an active job."""
-        from starling._graph.resume import whole_results
+        from starling._resume import whole_results
 
         assert self._job is not None
         return whole_results.fingerprint_collections(self._job, self._session, collections, with_stamps)
@@ -93,7 +90,7 @@ class ResumeMethods(ClientBase):
         """Returns `compute()`, or the result that the engine has given for these expressions in an earlier run."""
         if (job := self._active_job()) is None or self._session.no_sql_reason:
             return compute()
-        from starling._graph.resume import whole_results
+        from starling._resume import whole_results
 
         return whole_results.compute_frames(job, self._session, roots, compute)
 

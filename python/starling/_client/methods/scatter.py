@@ -88,7 +88,7 @@ class ScatterMethods(SubmitMethods):
     def _scatter(self, value: Any, options: bytes, may_share: bool, key: Any = None) -> Future:
         future = self._send_value(value, options, may_share, key)
         if (job := self._active_job()) is not None and not hasattr(future._task, "fingerprint"):
-            from starling._core.resume.calls import describe_data
+            from starling._resume.calls import describe_data
 
             describe_data(job, future._task, value)
         return future

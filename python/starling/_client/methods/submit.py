@@ -21,7 +21,7 @@ from starling.errors import ClusterLost
 from starling.future import Future
 
 if TYPE_CHECKING:
-    from starling._core.resume.calls import ResumableCalls
+    from starling._resume.calls import ResumableCalls
 
 _SHARED_FUNCTION_BYTES_MIN: Final = 1024
 """The pickle size from which `map` sends its function once, rather than with every call."""
@@ -313,7 +313,7 @@ class SubmitMethods(ClientBase):
 
 @functools.cache
 def _resumable_calls_class() -> type[ResumableCalls]:
-    from starling._core.resume.calls import ResumableCalls
+    from starling._resume.calls import ResumableCalls
 
     return ResumableCalls
 

@@ -1,1 +1,0 @@
-"""The files of a resumable job: stamps of its inputs, checks of its outputs, and the wrappers of Dask's writers."""

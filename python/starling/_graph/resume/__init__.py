@@ -1,1 +1,0 @@
-"""Resumes graphs from a journal. `_core/resume/` has the part that does not need Dask."""

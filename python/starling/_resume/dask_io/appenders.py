@@ -1,0 +1,133 @@
+"""Guards the appends that cannot be undone: to CSV files, HDF5 files and SQL tables.
+
+A finished append is skipped if it was the last, one that has added nothing is repeated, and any other is refused.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import fnmatch
+import glob
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from starling._resume.dask_io.location import Location
+from starling._resume.dask_io.run import Run
+from starling._resume.dask_io.targets import Mode, Target, WriteCall
+from starling._resume.summary import START_OVER
+from starling.errors import ResumeError
+
+if TYPE_CHECKING:
+    from inspect import BoundArguments
+
+
+class _Output(NamedTuple):
+    target: Target
+    measure: Callable[[], int]
+    """Returns a size that grows with each append, or -1 if there is no output."""
+    unit: str
+
+
+def write_csv(run: Run, write: Callable[..., Any], call: BoundArguments) -> Any:
+    from fsspec.core import get_fs_token_paths
+
+    arguments = call.arguments
+    mode, filename = arguments["mode"], arguments["filename"]
+    options = arguments["storage_options"]
+    first = Location.parse(filename[0] if isinstance(filename, (list, tuple)) else filename, options)
+    target = run.files.targets.open(first)
+    if "w" in mode or arguments["single_file"]:
+        files = [first]
+    else:
+        count = arguments["df"].optimize().npartitions
+        fs, _, paths = get_fs_token_paths(filename, mode, count, arguments["name_function"], options)
+        files = [Location.of(path, fs) for path in paths]
+    if "a" in mode:
+        output = _Output(target, lambda: sum((it.stamp() or (0,))[0] for it in files), "bytes")
+        return _append_once(run, output, write, call)
+    if "x" in mode and "created" in target.earlier_flags and not target.is_truncated:
+        arguments["mode"] = mode.replace("x", "w")
+    elif "x" in mode and not any(file.stamp() for file in files):
+        target.set_flag("created")
+    target.is_truncated = True
+    return write(*call.args, **call.kwargs)
+
+
+def write_hdf(run: Run, write: Callable[..., Any], call: BoundArguments) -> Any:
+    arguments = call.arguments
+    file = Location.of(str(getattr(arguments["path"], "filename", arguments["path"])))
+    target = run.files.targets.open(file.join(str(arguments["key"])))
+
+    def count_rows() -> int:
+        import pandas as pd
+
+        counts, pattern = [], "/" + glob.escape(arguments["key"].strip("/")).replace("[*]", "*")
+        for path in glob.glob(glob.escape(file.path).replace("[*]", "*")):
+            # PyTables refuses a second mode for a file that the program has open.
+            with pd.HDFStore(path, "a" if isinstance(arguments["path"], pd.HDFStore) else "r") as store:
+                counts += [store.get_storer(key).nrows or 0 for key in fnmatch.filter(store.keys(), pattern)]
+        return int(sum(counts)) if counts else -1
+
+    if arguments["append"] and arguments["mode"] != "w":
+        return _append_once(run, _Output(target, count_rows, "rows"), write, call)
+    target.is_truncated = True
+    return write(*call.args, **call.kwargs)
+
+
+def write_sql(run: Run, write: Callable[..., Any], call: BoundArguments) -> Any:
+    arguments = call.arguments
+    if not isinstance(uri := arguments["uri"], str):
+        return write(*call.args, **call.kwargs)
+    import sqlalchemy
+
+    name, schema = arguments["name"], arguments["schema"]
+
+    def count_rows() -> int:
+        engine = sqlalchemy.create_engine(uri, **(arguments["engine_kwargs"] or {}))
+        try:
+            with engine.connect() as connection:
+                if not sqlalchemy.inspect(connection).has_table(name, schema=schema):
+                    return -1
+                query = sqlalchemy.select(sqlalchemy.func.count()).select_from(sqlalchemy.table(name, schema=schema))
+                return int(connection.execute(query).scalar_one())
+        finally:
+            engine.dispose()
+
+    # The password may be renewed, and this form leaves it out.
+    target = run.files.targets.open(Location(f"{sqlalchemy.make_url(uri)!r} {schema} {name}"))
+    target.label = f"the table {name!r}"
+    if arguments["if_exists"] == "replace":
+        target.is_truncated = True
+        return write(*call.args, **call.kwargs)
+    return _append_once(run, _Output(target, count_rows, "rows"), write, call)
+
+
+def _append_once(run: Run, output: _Output, write: Callable[..., Any], call: BoundArguments) -> Any:
+    target = output.target
+    if target.is_truncated:
+        return write(*call.args, **call.kwargs)
+    run.files.refuse_unknown_append(target)
+    earlier, size = target.earlier_call, output.measure()
+    source = run.fingerprint([call.arguments["df"]], with_stamps=True)
+    if earlier is not None and size > earlier.details["size"]:
+        is_finished = "result" in earlier.details and size >= earlier.details["final_size"]
+        is_repeated = is_finished and earlier.has_source(source)
+        # The program may read the output before its next append, and must not find the rows of that.
+        if is_repeated and (len(target.remaining_calls) == 1 or size == earlier.details["final_size"]):
+            target.record_call(earlier)
+            return earlier.details["result"]
+        before = earlier.details["size"]
+        state = " (it did not exist)" if before < 0 else f" (it had {before:,} {output.unit})"
+        data = "several times" if is_repeated else "other data" if is_finished else "a part of the data"
+        raise ResumeError(
+            f"an earlier run has appended {data} to {target.label}, "
+            f"and appending again would repeat rows: restore its state before that{state}, {START_OVER}"
+        )
+    record = WriteCall(Mode.APPEND, source, {"size": size})
+    target.forget_remaining_calls()
+    target.record_call(record)
+    result = write(*call.args, **call.kwargs)
+    if call.arguments["compute"]:
+        details = {**record.details, "final_size": output.measure(), "result": result}
+        target.amend_call(dataclasses.replace(record, details=details))
+    return result

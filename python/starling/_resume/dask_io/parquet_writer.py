@@ -1,0 +1,208 @@
+"""Repeats a `to_parquet` without losing its finished files, and without leaving any row twice.
+
+An overwrite keeps the files of earlier runs, and an append gets its earlier offset. The tasks are then skipped one by
+one, if their files are intact. What no task claims is removed before the others run.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import dataclasses
+import io
+import json
+import posixpath
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import pyarrow.parquet as pq
+from fsspec.utils import stringify_path
+
+from starling._dask_compat.frames import ArrowDatasetEngine
+from starling._resume.dask_io.location import Location
+from starling._resume.dask_io.outputs import dataset_id
+from starling._resume.dask_io.run import Run
+from starling._resume.dask_io.targets import Mode, Target, WriteCall
+from starling._resume.dask_io.tracker import earlier_manifests
+from starling._resume.dask_io.write_rules import parquet_file_name
+from starling._resume.summary import START_OVER, enumerate_files
+from starling.errors import ResumeError
+
+if TYPE_CHECKING:
+    from inspect import BoundArguments
+
+_FIXED_NAMES_MAX: Final = 1000
+"""Each task carries the table of names, so a longer one is made only if `name_function` is seen to vary."""
+
+
+def write_parquet(run: Run, write: Callable[..., Any], call: BoundArguments) -> Any:
+    arguments = call.arguments
+    if arguments["overwrite"] and arguments["append"]:
+        return write(*call.args, **call.kwargs)
+    options: tuple[Any, ...] = arguments["filesystem"], {}, {}, arguments["storage_options"]
+    fs, (path, *_), *_ = ArrowDatasetEngine.extract_filesystem(stringify_path(arguments["path"]), *options)
+    target = run.files.targets.open(Location.of(path, fs))
+    if target.call_count == 0 and target.earlier_calls:
+        target.set_leftovers(dict(target.location.walk()))
+    should_compute, arguments["compute"] = arguments["compute"], False
+    begin = _overwrite if arguments["overwrite"] else _append if arguments["append"] else _add_files
+    earlier = target.earlier_call
+    lazy_write = begin(run, target, lambda: write(*call.args, **call.kwargs), arguments)
+    # Otherwise the program may be skipping the calls that have finished.
+    if target.is_recreated or (earlier and earlier.has_source(target.earlier_calls[target.call_count - 1].source)):
+        target.hide_leftovers(_files_of(target, target.remaining_calls))
+    if not should_compute:
+        return lazy_write
+    result = lazy_write.compute(**(arguments["compute_kwargs"] or {}))
+    if not target.remaining_calls:
+        target.remove_leftovers(earlier_manifests(target))
+    fs.invalidate_cache(path)
+    if (record := target.earlier_calls[target.call_count - 1]).mode is Mode.UPDATE:
+        target.amend_call(dataclasses.replace(record, details={**record.details, "is_running": False}))
+    return result
+
+
+def _overwrite(run: Run, target: Target, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
+    run.files.refuse_replacing_input(target)
+    if not target.can_keep_files:
+        target.forget_remaining_calls()
+        target.set_leftovers({})
+        return _record(target, write(), WriteCall(Mode.REPLACE), (), ())
+    arguments["overwrite"] = False
+    later_files = _files_of(target, target.earlier_calls[1:])
+    return _record(target, write(), WriteCall(Mode.REPLACE), (), target.leftovers.keys() - later_files)
+
+
+def _append(run: Run, target: Target, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
+    run.files.refuse_unknown_append(target)
+    earlier, source = target.earlier_call, None if target.is_recreated else run.fingerprint([arguments["df"]])
+    files = dict(target.location.walk())
+    remaining = _files_of(target, target.remaining_calls)
+    added = {name for name in remaining if name in target.hidden or files.get(name) == target.leftovers[name]}
+    run.files.refuse_reading(target, added if target.call_count == 0 else ())
+    base = files.keys() - added
+    offset = sum(not any(part.startswith((".", "_")) for part in name.split("/")) for name in base)
+    is_repeated = earlier is not None and earlier.mode is Mode.APPEND and earlier.details["offset"] == offset
+    if earlier is not None and is_repeated and (target.is_recreated or earlier.has_source(source)):
+        details = earlier.details
+        arguments.update(append=False, write_metadata_file=details["writes_metadata"])
+        metadata = _earlier_metadata(target, earlier)
+        lazy_write = _with_parameters(write(), append=True, offset=offset, fmd=metadata)
+        return _record(target, lazy_write, WriteCall(Mode.APPEND, source, details), base, _own_files(target))
+    if added and not target.is_recreated:
+        raise ResumeError(
+            f"an earlier run has written to {target.url}, and this run would append other data or at another place: "
+            f"remove {enumerate_files(added)}, and any `_metadata` that lists them, {START_OVER}"
+        )
+    target.remove_leftovers(added)
+    lazy_write = write()
+    operand = lazy_write.expr.operand
+    details = {"offset": operand("offset"), "writes_metadata": bool(operand("write_metadata_file"))}
+    previous = target.earlier_calls[target.call_count - 1].details if target.call_count else {}
+    if details["writes_metadata"] and not previous.get("writes_metadata"):
+        content = operand("fmd") is not None and target.location.join("_metadata").read()
+        details["metadata"] = base64.b64encode(content or b"").decode()
+    return _record(target, lazy_write, WriteCall(Mode.APPEND, source, details), base, ())
+
+
+def _earlier_metadata(target: Target, earlier: WriteCall) -> Any:
+    """The `_metadata` to which an append adds. It is in the journal unless the previous call has just written it."""
+    if "metadata" in earlier.details:
+        content: bytes | None = base64.b64decode(earlier.details["metadata"])
+    else:
+        content = target.location.join("_metadata").read() if earlier.details["writes_metadata"] else None
+    return pq.read_metadata(io.BytesIO(content)) if content else None
+
+
+def _add_files(run: Run, target: Target, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
+    """Without `overwrite`, other jobs may write to the same folder, and the program may skip finished calls."""
+    earlier, source = target.earlier_call, None if target.is_recreated else run.fingerprint([arguments["df"]])
+    own = _own_files(target)
+    if earlier is not None and not target.is_recreated:
+        # Other jobs use the same names in other partitions.
+        folders = _earlier_partitions(run, target)
+        own = {name for name in own if name in earlier.details["names"] or posixpath.dirname(name) in folders}
+    base = dict(target.location.walk()).keys() - own - _files_of(target, target.remaining_calls[1:])
+    lazy_write = write()
+    is_repeated = (
+        earlier is None or target.is_recreated or earlier.has_source(source) or earlier.details.get("is_running")
+    )
+    if not is_repeated and (stale := own - set(_file_names(lazy_write))):
+        raise ResumeError(
+            f"an earlier run has written other data to {target.url}, which this run would leave beside its own: "
+            f"remove {enumerate_files(stale)}, or pass overwrite=True. To keep them, use --start-over (start_over=True)"
+        )
+    return _record(target, lazy_write, WriteCall(Mode.UPDATE, source, {"is_running": True}), base, own)
+
+
+def _record(target: Target, lazy_write: Any, call: WriteCall, base: Collection[str], own: Collection[str]) -> Any:
+    """Records a call whose folder had the files `base` before it, and has its files `own` from earlier runs."""
+    names, operand = _file_names(lazy_write), lazy_write.expr.operand
+    name_function, offset = operand("name_function"), operand("offset")
+    if name_function is not None and (len(names) <= _FIXED_NAMES_MAX or name_function(offset) != names[0]):
+        # A name may contain the time or a random number.
+        lazy_write = _with_parameters(lazy_write, name_function=dict(enumerate(names, offset)).__getitem__)
+    target.expiring |= set(reusable := _matching(own, names))
+    target.remove_leftovers(set(own) - reusable)
+    details = {
+        **call.details,
+        "names": names,
+        "base": sorted(_matching(base, names)),
+        "writes_metadata": bool(operand("write_metadata_file")),
+    }
+    target.record_call(WriteCall(call.mode, call.source, details))
+    return lazy_write
+
+
+def _file_names(lazy_write: Any) -> list[str]:
+    """Dask's optimizer may merge partitions."""
+    expression = lazy_write.expr
+    offset, count = expression.operand("offset"), expression.optimize(fuse=False).frame.npartitions
+    return [parquet_file_name(expression.operand("name_function"), offset + number) for number in range(count)]
+
+
+def _with_parameters(lazy_write: Any, **parameters: Any) -> Any:
+    return type(lazy_write)(lazy_write.expr.substitute_parameters(parameters))
+
+
+def _own_files(target: Target) -> set[str]:
+    """The leftovers of the next call's counterpart."""
+    calls = target.remaining_calls
+    return _files_of(target, calls[:1]) - _files_of(target, calls[1:])
+
+
+def _files_of(target: Target, calls: Sequence[WriteCall]) -> set[str]:
+    """The leftovers that have the names of these calls, and did not exist before them."""
+    if not calls:
+        return set()
+    first_call: dict[str, int] = {}
+    for number, call in reversed(list(enumerate(calls))):
+        first_call.update(dict.fromkeys(call.details.get("names", ()), number))
+    bases = [set(call.details.get("base", ())) for call in calls]
+    numbers = ((file, first_call.get(name)) for file in target.leftovers for name in _suffixes(file))
+    return {file for file, number in numbers if number is not None and file not in bases[number]}
+
+
+def _matching(files: Iterable[str], names: Iterable[str]) -> set[str]:
+    """The files that have one of these names, in any partition."""
+    wanted = set(names)
+    return {file for file in files if not wanted.isdisjoint(_suffixes(file))}
+
+
+def _suffixes(file: str) -> Iterable[str]:
+    """The name of a file, and its name within each of the partitions that contain it."""
+    yield file
+    while "=" in (parts := file.partition("/"))[0] and (file := parts[2]):
+        yield file
+
+
+def _earlier_partitions(run: Run, target: Target) -> set[str]:
+    """The folders to which earlier runs have written: by the records of finished tasks, and the manifests of others."""
+    writes = run.job.contents.known_writes()
+    dataset = dataset_id(target.location)
+    files = [name for it in writes if it.get("dataset") == dataset for name in it["files"]]
+    for name in earlier_manifests(target):
+        # A task that has not completed its manifest has written nothing.
+        with contextlib.suppress(ValueError):
+            files += json.loads(target.location.join(name).read() or b"")
+    return set(map(posixpath.dirname, files))

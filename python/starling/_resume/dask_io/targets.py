@@ -1,0 +1,232 @@
+"""The calls of writers, by their target. A run compares its n-th call for a target with that of the earlier runs."""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import hashlib
+import json
+import posixpath
+import zlib
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, Protocol
+
+from starling._core.session import _show_warning
+from starling._protocol.error_format import CONTROL_ESCAPES
+from starling._resume import target_notes
+from starling._resume.dask_io.location import Location, Stamp, StampCache, hidden_name, visible_name
+
+
+class Notes(Protocol):
+    """Small values in the journal."""
+
+    def read_note(self, name: str) -> bytes | None: ...
+
+    def write_note(self, name: str, value: bytes) -> bool: ...
+
+
+class Mode(str, enum.Enum):
+    """What a call does to the data that its target already has."""
+
+    REPLACE = "replace"
+    APPEND = "append"
+    UPDATE = "update"
+
+
+@dataclasses.dataclass
+class WriteCall:
+    """What a later run must know about a call."""
+
+    mode: Mode
+    source: str | None = None
+    """The fingerprint of the data, without the stamps of its input files. None if it has none, or is irrelevant."""
+    details: dict[str, Any] = dataclasses.field(default_factory=dict)
+    """The writer's own values, which JSON can hold."""
+
+    def has_source(self, source: str | None) -> bool:
+        return source is not None and source == self.source
+
+
+class Target:
+    """A folder, file or table, with its log of notes."""
+
+    def __init__(self, notes: Notes, location: Location) -> None:
+        self.location, self.url = location, location.url
+        self.label = self.url
+        """Its name in messages."""
+        self.earlier_calls: list[WriteCall] = []
+        self.earlier_files: set[str] = set()
+        """The files for which this or an earlier run has submitted writes to a Zarr array."""
+        self.call_count = 0
+        self.is_recreated = False
+        """True once this run has replaced the target, which then no longer depends on its state before the job."""
+        self.is_truncated = False
+        """The same for a file or table whose writer has no calls to record."""
+        self.leftovers: dict[str, Stamp] = {}
+        """Files of earlier runs that no write of this run has claimed yet."""
+        self.hidden: set[str] = set()
+        """The leftovers that have their hidden names, since an unbroken run would not have written them yet."""
+        self.expiring: set[str] = set()
+        """The leftovers that are removed unless the next graph that writes to the target claims them."""
+        self.pending_call: Callable[[], None] | None = None
+        """Records the current call. It runs before the first of the call's tasks is submitted."""
+        self.flags: set[str] = set()
+        self._running_call: int | None = None
+        """The number of the call that a run has begun, and not seen return."""
+        self._notes, self._note_count, self._is_durable, self._has_warned = notes, 0, True, False
+        self._name = hashlib.sha256(self.url.encode(errors="surrogatepass")).hexdigest()[:32]
+        while (note := notes.read_note(f"target-{self._name}-{self._note_count}")) is not None:
+            self._apply(json.loads(zlib.decompress(note)))
+            self._note_count += 1
+        self.earlier_flags = frozenset(self.flags)
+
+    def _apply(self, entry: dict[str, Any]) -> None:
+        if "forget_from" in entry:
+            del self.earlier_calls[entry["forget_from"] :]
+        if "call" in entry:
+            number, call = entry["number"], entry["call"]
+            self.earlier_calls[number : number + 1] = [WriteCall(Mode(call["mode"]), call["source"], call["details"])]
+        self._running_call = entry.get("running", self._running_call)
+        self.earlier_files.update(entry.get("files", ()))
+        self.flags.update(entry.get("flags", ()))
+
+    def _log(self, **entry: Any) -> None:
+        note = zlib.compress(json.dumps(entry).encode())
+        self._is_durable &= self._notes.write_note(f"target-{self._name}-{self._note_count}", note)
+        self._note_count += 1
+        self._apply(entry)
+
+    @property
+    def remaining_calls(self) -> list[WriteCall]:
+        """The calls of earlier runs that this run has not reached."""
+        return self.earlier_calls[self.call_count :]
+
+    @property
+    def earlier_call(self) -> WriteCall | None:
+        """The counterpart of this run's next call."""
+        return next(iter(self.remaining_calls), None)
+
+    @property
+    def can_keep_files(self) -> bool:
+        """True if the next call replaces the target, but all its files come from that call and those after it."""
+        modes = [call.mode for call in self.earlier_calls]
+        return self.call_count == 0 and modes[:1] == [Mode.REPLACE] and Mode.REPLACE not in modes[1:]
+
+    def record_call(self, call: WriteCall) -> None:
+        """Counts a call of this run, and makes it durable."""
+        if not self.earlier_calls:
+            self._notes.write_note(f"target-{self._name}-url", target_notes.encode(target_notes.WRITTEN, self.url))
+        if call != self.earlier_call:
+            self._log(number=self.call_count, call=dataclasses.asdict(call), running=self.call_count)
+            if call.mode is Mode.APPEND and not self.is_recreated:
+                self.report_append()
+        self.call_count += 1
+        self.is_recreated |= call.mode is Mode.REPLACE
+
+    def end_call(self) -> None:
+        """Called when a writer has returned."""
+        if self._running_call is not None and self._running_call < self.call_count:
+            self._log(running=None)
+
+    @property
+    def has_unfinished_call(self) -> bool:
+        """True if this run has not reached the call during which an earlier one has ended."""
+        return self._running_call is not None and self._running_call >= self.call_count
+
+    def report_append(self) -> None:
+        """Makes sure that the user hears of an append whose record is lost, now or by starting over."""
+        if "has appends" not in self.flags:
+            self._notes.write_note(
+                f"target-{self._name}-append", target_notes.encode(target_notes.APPENDED, self.label)
+            )
+            self.set_flag("has appends")
+        if not self._is_durable and not self._has_warned:
+            self._has_warned = True
+            text = f"the journal cannot record the append to {self.label}: remove its rows before running the job again"
+            _show_warning(text.translate(CONTROL_ESCAPES))
+
+    def amend_call(self, call: WriteCall) -> None:
+        """Replaces the record of this run's last call."""
+        self._log(number=self.call_count - 1, call=dataclasses.asdict(call))
+
+    def record_pending_call(self) -> None:
+        record, self.pending_call = self.pending_call, None
+        if record is not None:
+            record()
+
+    def forget_remaining_calls(self) -> None:
+        """For a call that deletes the target."""
+        if self.remaining_calls:
+            self._log(forget_from=self.call_count)
+
+    def record_files(self, names: Iterable[str]) -> None:
+        if new := set(names) - self.earlier_files:
+            self._log(files=sorted(new))
+
+    def set_leftovers(self, files: Mapping[str, Stamp]) -> None:
+        """Takes a listing, in which an earlier run may have hidden some files."""
+        hidden = {visible_name(name): stamp for name, stamp in files.items() if visible_name(name) != name}
+        visible = {name: stamp for name, stamp in files.items() if visible_name(name) == name}
+        self.location.remove_files(map(hidden_name, hidden.keys() & visible.keys()))
+        self.leftovers, self.hidden = {**hidden, **visible}, hidden.keys() - visible.keys()
+
+    def hide_leftovers(self, names: Iterable[str]) -> None:
+        """For those of later writes: the program may read the target before these, by means that cannot be seen."""
+        stamps = {name: self.leftovers[name] for name in names if name not in self.hidden}
+        cache = StampCache()
+        unchanged = [name for name, stamp in stamps.items() if cache.stamp(self.location, name) == stamp]
+        self.location.move_files({name: hidden_name(name) for name in unchanged})
+        self.hidden.update(unchanged)
+        for name in stamps.keys() - self.hidden:
+            del self.leftovers[name]
+
+    def restore_leftovers(self, names: Iterable[str]) -> None:
+        """Gives hidden files their names back, unless something has written them again."""
+        missing = (name for name in names if self.location.join(name).stamp() is None)
+        new_names = {hidden_name(name): name for name in missing if self.location.join(hidden_name(name)).stamp()}
+        self.location.move_files(new_names)
+
+    def remove_hidden(self, names: Iterable[str]) -> None:
+        """Removes the hidden leftovers of these names."""
+        hidden = self.hidden.intersection(names)
+        self.location.remove_files(map(hidden_name, hidden))
+        self.hidden -= hidden
+        for name in hidden:
+            self.leftovers.pop(name, None)
+
+    def remove_leftovers(self, names: Iterable[str]) -> None:
+        """Removes those of these files that are leftovers, unless something has written them again."""
+        self.remove_hidden(names := list(names))
+        stamps = {name: self.leftovers.pop(name) for name in names if name in self.leftovers}
+        self.location.remove_files(name for name, stamp in stamps.items() if self.location.join(name).stamp() == stamp)
+
+    def set_flag(self, flag: str) -> None:
+        self.set_flags([flag])
+
+    def set_flags(self, flags: Iterable[str]) -> None:
+        if new := set(flags) - self.flags:
+            self._log(flags=sorted(new))
+
+
+class Targets:
+    """The targets that a run has used."""
+
+    def __init__(self, notes: Notes) -> None:
+        self._notes = notes
+        self._by_url: dict[str, Target] = {}
+
+    def __iter__(self) -> Iterator[Target]:
+        return iter(list(self._by_url.values()))
+
+    def open(self, location: Location) -> Target:
+        if location.url not in self._by_url:
+            self._by_url[location.url] = Target(self._notes, location)
+        return self._by_url[location.url]
+
+    def containing(self, url: str) -> Iterator[tuple[Target, str]]:
+        """The open targets that contain a file or folder, each with its relative name there."""
+        folder, parent = "", url if self._by_url else ""
+        while parent != folder:
+            if (folder := parent) in self._by_url:
+                yield self._by_url[folder], url[len(folder) + 1 :]
+            parent = posixpath.dirname(folder)

@@ -1,0 +1,257 @@
+"""Repeats a `to_zarr` without losing its chunks, and without appending twice.
+
+The metadata goes back to its state before the call, the chunks stay, and the writer runs as it did the first time. Its
+tasks are then skipped one by one, if their chunks are intact. So nothing here can cause a hole.
+"""
+
+from __future__ import annotations
+
+import json
+import shlex
+import warnings
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from starling._resume.dask_io import zarr_layout
+from starling._resume.dask_io.location import Location, visible_name
+from starling._resume.dask_io.run import Run
+from starling._resume.dask_io.targets import Mode, Target, WriteCall
+from starling._resume.summary import START_OVER, enumerate_files
+from starling.errors import ResumeError
+
+if TYPE_CHECKING:
+    from inspect import BoundArguments
+
+_LAYOUT_OPTIONS: Final = ("encoding", "zarr_format", "zarr_version", "write_empty_chunks", "align_chunks")
+_VARIABLE: Final = "has the variable "
+_WRITTEN_BY_CLIENT: Final = "the client writes "
+
+
+def write_dataset(run: Run, write: Callable[..., Any], call: BoundArguments) -> Any:
+    """For xarray's `to_zarr`."""
+    arguments = call.arguments
+    dataset, append_dim, mode = arguments["dataset"], arguments["append_dim"], arguments["mode"]
+    mode = mode or ("a" if append_dim is not None else "r+" if arguments["region"] is not None else "w-")
+    store = zarr_layout.locate_store(arguments["store"], arguments["storage_options"])
+    if store is None or arguments.get("chunk_store") is not None:
+        if append_dim is not None:
+            _refuse_second_append(run, arguments["store"])
+        return write(*call.args, **call.kwargs)
+    target = run.files.targets.open(store.join(arguments["group"]))
+    variables = {
+        str(name): (it.dims, str(it.dtype), it.chunks and [sizes[0] for sizes in it.chunks], repr(it.encoding))
+        for name, it in dataset.variables.items()
+    }
+    layout = run.hash([sorted(variables.items()), *(repr(arguments.get(name)) for name in _LAYOUT_OPTIONS)])
+    eager = [str(name) for name, it in dataset.variables.items() if it.chunks is None]
+    if mode in ("w", "w-") and append_dim is None and arguments["region"] is None:
+        if _begin_creation(run, target, layout, mode == "w", variables.keys()):
+            arguments["mode"] = "a"
+            # The client writes these again, in chunks whose shape Zarr may choose differently.
+            flags = (flag for flag in target.earlier_flags if flag.startswith(_WRITTEN_BY_CLIENT))
+            names = {*eager, *(flag.removeprefix(_WRITTEN_BY_CLIENT) for flag in flags)}
+            target.remove_leftovers(name for name in target.leftovers if name.partition("/")[0] in names)
+            for name in names:
+                target.location.join(name).remove_folder()
+    elif mode in ("a", "a-"):
+        _begin_update(run, target, layout, dataset, append_dim)
+    if (target.is_recreated or target.pending_call) and arguments["region"] is None:
+        target.set_flags(_VARIABLE + name for name in variables)
+    if target.is_recreated and arguments["region"] is not None:
+        for name in eager:
+            target.set_flag(_WRITTEN_BY_CLIENT + name)
+    return _write(target, write, call)
+
+
+def write_array(run: Run, write: Callable[..., Any], call: BoundArguments) -> Any:
+    """For Dask's `to_zarr`, which creates an array unless it is given one."""
+    arguments, options = call.arguments, call.kwargs
+    array, url = arguments["arr"], arguments["url"]
+    store = None if zarr_layout.is_zarr_array(url) else zarr_layout.locate_store(url, arguments["storage_options"])
+    if store is None or arguments["region"] is not None or arguments.get("mode") == "r":
+        return write(*call.args, **call.kwargs)
+    target = run.files.targets.open(store.join(arguments["component"] or options.get("name")))
+    overwrites = arguments.get("mode") == "w" or bool(arguments.get("overwrite") or options.get("overwrite"))
+    creation = {name: it for name, it in options.items() if name not in call.signature.parameters}
+    layout = run.hash([str(array.dtype), repr(array.chunksize), repr({**creation, "attributes": None})])
+    # Dask locks the array only with the mode `w`, which matters if two tasks write to one chunk or shard.
+    needs_lock = arguments.get("mode") == "w" and not _is_aligned(array, options.get("shards") or options.get("chunks"))
+    if _begin_creation(run, target, None if needs_lock else layout, overwrites, None):
+        arguments.update({name: it for name, it in (("mode", "a"), ("overwrite", False)) if name in arguments})
+        for value in arguments.values():
+            if type(value) is dict and "overwrite" in value:
+                value["overwrite"] = False
+    return _write(target, write, call)
+
+
+def _write(target: Target, write: Callable[..., Any], call: BoundArguments) -> Any:
+    try:
+        result = write(*call.args, **call.kwargs)
+        target.record_pending_call()
+    finally:
+        target.pending_call = None
+    if target.is_recreated and len(target.leftovers) > len(target.hidden):
+        target.hide_leftovers(target.leftovers)
+    return result
+
+
+def _is_aligned(array: Any, widths: Any) -> bool:
+    if not isinstance(widths, (tuple, list)):
+        return widths is None
+    return all(size % width == 0 for sizes, width in zip(array.chunks, widths, strict=False) for size in sizes[:-1])
+
+
+def _begin_creation(
+    run: Run, target: Target, layout: str | None, overwrites: bool, variables: Collection[str] | None
+) -> bool:
+    """Returns True if the chunks of an earlier run are kept, and the writer must not delete or refuse them. An array
+    has no `variables`."""
+    folder, call = target.location, WriteCall(Mode.REPLACE, details={"layout": layout})
+    is_repeated = target.call_count == 0 and target.earlier_calls and target.earlier_calls[0].mode is Mode.REPLACE
+    files = dict(folder.walk()) if is_repeated else {}
+    if is_repeated:
+        run.files.refuse_replacing_input(target)
+    if not overwrites and (foreign := _find_foreign(run, target, files, variables)):
+        raise ResumeError(
+            f"an earlier run has created {target.url}, and something else has added {enumerate_files(foreign)} since. "
+            'to_zarr does not overwrite in this mode: move that away, or pass mode="w"'
+        )
+    if target.can_keep_files and target.earlier_call == call and layout is not None and zarr_layout.is_supported():
+        chunks = {name: it for name, it in files.items() if visible_name(name) in target.earlier_files}
+        _remove_metadata(folder, files)
+        # An unbroken run would not find these either.
+        folder.remove_files(files.keys() - chunks.keys())
+        target.set_leftovers(chunks)
+        target.record_call(call)
+        return True
+    target.set_leftovers({})
+    if overwrites:
+        # A record must not exist while the old chunks do, or a later run would keep them.
+        target.forget_remaining_calls()
+        target.pending_call = lambda: target.record_call(call)
+        return False
+    if is_repeated:
+        folder.remove_folder()
+    # Otherwise the writer refuses the store, and it is not this job's.
+    if next(folder.walk(), None) is None:
+        target.forget_remaining_calls()
+        target.record_call(call)
+    return False
+
+
+def _find_foreign(run: Run, target: Target, files: Iterable[str], variables: Collection[str] | None) -> set[str]:
+    """The members of a store that, by the journal, this job has not written."""
+    own = {flag.removeprefix(_VARIABLE) for flag in target.earlier_flags if flag.startswith(_VARIABLE)}
+    # A journal of version 1 lacks the flags.
+    own = own or {*(variables or ()), *(name for it in target.earlier_calls for name in it.details.get("new", ()))}
+    foreign = set()
+    for name in map(visible_name, files):
+        member, *rest = parts = name.split("/")
+        if name in target.earlier_files or member in own or name.endswith(".partial"):
+            continue
+        if not rest and (zarr_layout.is_metadata(name) or name.startswith(".")):
+            continue
+        groups = (target.location.join("/".join(parts[:count])) for count in range(1, len(parts)))
+        is_in_own_group = any(run.files.targets.open(group).earlier_calls for group in groups)
+        is_above_own_group = zarr_layout.is_metadata(name) and any(
+            it.startswith(f"{member}/") for it in target.earlier_files
+        )
+        if not (is_in_own_group or is_above_own_group or target.location.join(name).url in run.job.effects.written):
+            foreign.add(member if variables is not None else name)
+    return foreign
+
+
+def _begin_update(run: Run, target: Target, layout: str | None, dataset: Any, append_dim: Any) -> None:
+    """For the modes that add variables to a store, or append to them."""
+    folder, earlier = target.location, target.earlier_call
+    names = list(map(str, dataset.variables))
+    source = None
+    if append_dim is not None and not target.is_recreated:
+        run.files.refuse_unknown_append(target)
+        variables = dataset.variables.values()
+        eager = [(name, it.values) for name, it in dataset.variables.items() if it.chunks is None]
+        source = run.fingerprint([it.data for it in variables if it.chunks is not None], eager)
+    if earlier is not None and not target.is_recreated:
+        if append_dim is not None:
+            _undo_append(target, earlier, source, _read_shapes(folder, names))
+        for name in set(earlier.details.get("new", ())) & set(names):
+            if earlier.details["layout"] == layout:
+                _remove_metadata(folder.join(name), dict(folder.join(name).walk()))
+            else:
+                folder.join(name).remove_folder()
+        if target.call_count == 0 and earlier.details.get("layout") == layout:
+            _hide_later_variables(target, names)
+    shapes = _read_shapes(folder, names)
+    new = [name for name in names if name not in shapes]
+    if target.is_recreated and (earlier is None or earlier.details["layout"] != layout):
+        target.remove_leftovers(name for name in target.leftovers if name.partition("/")[0] in new)
+    details = {"layout": layout, "new": new, "shapes": shapes, "length": dataset.sizes.get(append_dim, 0)}
+    target.record_call(WriteCall(Mode.UPDATE if append_dim is None else Mode.APPEND, source, details))
+
+
+def _hide_later_variables(target: Target, names: Iterable[str]) -> None:
+    """Without its metadata, an array does not exist."""
+    later = {name for call in target.remaining_calls[1:] for name in call.details.get("new", ())}.difference(names)
+    files = {f"{name}/{file}": stamp for name in later for file, stamp in target.location.join(name).walk()}
+    target.set_leftovers({name: it for name, it in files.items() if zarr_layout.is_metadata(visible_name(name))})
+    target.hide_leftovers(target.leftovers)
+
+
+def _remove_metadata(folder: Location, names: Iterable[str]) -> None:
+    """Also removes the temporary files of interrupted writes."""
+    warnings.filterwarnings("ignore", "Object at .* is not recognized as a component of a Zarr hierarchy")
+    folder.remove_files(name for name in names if zarr_layout.is_metadata(name) or name.endswith(".partial"))
+
+
+def _undo_append(target: Target, earlier: WriteCall, source: str | None, shapes: Mapping[str, list[int]]) -> None:
+    """Gives the arrays the shapes that they had before the earlier call."""
+    if earlier.mode is not Mode.APPEND:
+        if shapes and (earlier.mode is Mode.REPLACE or earlier.details["new"]):
+            raise ResumeError(
+                f"an earlier run was creating {target.url} where this run appends to it: make the same calls in each "
+                f"run, whether or not the store exists, or remove the store, {START_OVER}"
+            )
+        return
+    before = earlier.details["shapes"]
+    now = _read_shapes(target.location, before)
+    growths = [sum(now[name]) - sum(before[name]) for name in now]
+    if now.keys() != before.keys() or min(growths, default=0) < 0 or not any(growths):
+        # Nothing was appended, or the store has been replaced since.
+        return
+    growth_max = sum(call.details.get("length", 0) for call in target.remaining_calls)
+    if not earlier.has_source(source) or max(growths) > growth_max:
+        cause = "something else has appended since" if earlier.has_source(source) else "this run appends other data"
+        raise ResumeError(
+            f"an earlier run has appended to {target.url}, and {cause}: "
+            f"to undo that append and all later ones, run `{_command_to_resize(target, before)}`, {START_OVER}"
+        )
+    if target.location.fs is None:
+        target.location.remove_files([name for name, _ in target.location.walk() if name.endswith(".partial")])
+    for name in before:
+        if now[name] != before[name]:
+            zarr_layout.write_shape(target.location.join(name), before[name])
+
+
+def _command_to_resize(target: Target, shapes: Mapping[str, list[int]]) -> str:
+    url, shapes_text = (json.dumps(it, ensure_ascii=False) for it in (target.url, shapes))
+    group = f'zarr.open_group({url}, mode="r+", use_consolidated=False)'
+    resize = f"[group[name].resize(tuple(shape)) for name, shape in {shapes_text}.items()]"
+    return "python -c " + shlex.quote(f"import zarr; group = {group}; {resize}; zarr.consolidate_metadata({url})")
+
+
+def _read_shapes(group: Location, names: Iterable[str]) -> dict[str, list[int]]:
+    shapes = {name: zarr_layout.read_shape(group.join(name)) for name in names}
+    return {name: shape for name, shape in shapes.items() if shape is not None}
+
+
+def _refuse_second_append(run: Run, store: Any) -> None:
+    name = type(store).__name__
+    target = run.files.targets.open(Location(f"zarr-store:{name}"))
+    if target.earlier_flags:
+        raise ResumeError(
+            f"an earlier run has appended to a {name}, in which Starling cannot undo that: "
+            f"remove what it has added, {START_OVER}"
+        )
+    target.set_flag("appended")
+    target.label = f"a {name}"
+    target.report_append()

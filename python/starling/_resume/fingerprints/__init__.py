@@ -1,0 +1,1 @@
+"""Hashes that identify a task in each run of a job."""

@@ -1,0 +1,129 @@
+"""From the hash of a task to its place in the journal. Futures and graphs share these steps."""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from starling._core.session import Session
+from starling._resume.fingerprints import rules
+from starling._resume.fingerprints.hashing import Facts, Hasher, looks_like_path
+from starling._resume.fingerprints.rules import Call, Effect, NotResumableError
+from starling._resume.journal import tickets
+from starling._resume.journal.executions import Execution
+from starling._resume.journal.records import RECEIPT, Kind, digest, in_epoch
+from starling._resume.journal.tickets import KnownFiles, Outputs
+from starling._resume.summary import Difference
+
+if TYPE_CHECKING:
+    from starling._resume.job import Job
+
+OPTED_OUT: Final = "a task is annotated with resume=False"
+
+
+class Traits(Facts):
+    """What sets a task apart from a pure function of its arguments."""
+
+    __slots__ = ("input_name", "input_stamps", "is_impure", "outputs")
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.is_impure = False
+        self.input_stamps, self.input_name = b"", ""
+        self.outputs: Sequence[Outputs] = ()
+
+    def __bool__(self) -> bool:
+        return bool(self.paths or self.obstacle or self.is_impure or self.input_stamps or self.outputs)
+
+    def merge(self, other: Traits) -> Traits:
+        """Adds the traits of another step of the same task, and returns `self`."""
+        self.update(other)
+        self.is_impure |= other.is_impure
+        self.input_name = self.input_name or other.input_name
+        self.input_stamps = digest(self.input_stamps + other.input_stamps) if other.input_stamps else self.input_stamps
+        self.outputs = [*self.outputs, *other.outputs] if other.outputs else self.outputs
+        return self
+
+
+def has_rule(function: Any) -> bool:
+    while type(function) is functools.partial:
+        function = function.func
+    return bool(rules.CALL_RULES) and rules.name_of(function) in rules.CALL_RULES
+
+
+def apply_rule(job: Job, hasher: Hasher, call: Call, traits: Traits) -> bytes | None:
+    """For a function that has a rule: the encoded identity of a call, or `None` if the rule declines."""
+    while type(call.function) is functools.partial:
+        function, args, kwargs = call
+        call = Call(function.func, (*function.args, *args), {**function.keywords, **kwargs})
+    name = rules.name_of(call.function)
+    try:
+        effect: Effect | None = rules.CALL_RULES[name](job, call)
+    except Exception as error:
+        is_expected = isinstance(error, NotResumableError)
+        traits.obstacle = str(error) if is_expected else f"the files of {name} cannot be examined ({error!r})"
+        return b""
+    if effect is None:
+        return None
+    # The rule knows the files better than their names would tell.
+    facts = Facts()
+    identity = hasher.encode((name, effect.identity), facts)
+    if effect.stamps is not None:
+        traits.input_stamps += hasher.encode([effect.stamps], facts)
+        traits.input_name = job.files.last_input if job.files else ""
+    if effect.outputs is not None:
+        traits.outputs = [*traits.outputs, effect.outputs]
+    traits.obstacle = traits.obstacle or facts.obstacle
+    return identity
+
+
+class Place(NamedTuple):
+    """Where the records of a task are."""
+
+    key: bytes
+    """The key of what the task has touched."""
+    epoch: int
+    effects: Execution | None = None
+    """What must be redone if the task is skipped."""
+
+    @property
+    def value_key(self) -> bytes:
+        return in_epoch(self.key, self.epoch)
+
+    @property
+    def receipt(self) -> bytes:
+        return RECEIPT.pack(self.key, self.epoch)
+
+
+def add_input_stamps(job: Job, fingerprint: bytes, traits: Traits) -> bytes:
+    """For the files of known readers."""
+    if not traits.input_stamps:
+        return fingerprint
+    stamps = digest(traits.input_stamps)
+    if (before := job.contents.notes.get(fingerprint)) != stamps:
+        job.append(Kind.NOTE, fingerprint, stamps)
+        job.note_difference(None if before is None else Difference(traits.input_name))
+    return digest(fingerprint + stamps)
+
+
+def locate(job: Job, session: Session, fingerprint: bytes, traits: Traits) -> Place:
+    """Combines a fingerprint with the state of what the task has touched."""
+    key = add_input_stamps(job, fingerprint, traits)
+    if not job.is_resuming:
+        return Place(key, 1)
+    epoch, difference, effects = job.hits.judge(session, key, traits.outputs, any(map(looks_like_path, traits.paths)))
+    job.note_difference(difference)
+    return Place(key, epoch, effects)
+
+
+def encode_ticket(job: Job, receipts: bytes, priority: int, files: KnownFiles, is_known_writer: bool) -> bytes | None:
+    flags = tickets.MAY_KEEP_STATE * job.may_keep_state | tickets.IS_KNOWN_WRITER * is_known_writer
+    return tickets.encode(receipts, priority, flags, job.destination, files) if job.is_saving else None
+
+
+def current_annotation() -> Any:
+    """The value of `resume` in the enclosing `dask.annotate`, or `None`."""
+    get_annotations = getattr(sys.modules.get("dask.base"), "get_annotations", None)
+    return None if get_annotations is None else get_annotations().get("resume")

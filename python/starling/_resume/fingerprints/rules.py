@@ -1,0 +1,117 @@
+"""What is known about the functions and objects of libraries: which read, which write, and which must always run.
+
+All tables are keyed by :func:`name_of`.
+"""
+
+from __future__ import annotations
+
+import types
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from starling._protocol.portable_functions import PortableFunction
+from starling._resume.journal.tickets import Outputs
+
+if TYPE_CHECKING:
+    from starling._resume.job import Job
+
+COMPUTED: Final = object()
+"""Stands for an argument that is the result of another task or call."""
+
+
+class NotResumableError(Exception):
+    """Raised by a rule. The task and its dependents run in each run, and the summary gives this reason."""
+
+
+class Call(NamedTuple):
+    """A call in a task, which may have several. A `functools.partial` is unwrapped."""
+
+    function: Any
+    args: Sequence[Any]
+    kwargs: Mapping[str, Any]
+
+
+class Effect(NamedTuple):
+    """What a call does with files."""
+
+    identity: Any
+    """Hashed instead of the function and all arguments that are not `COMPUTED`. It must be the same in each run."""
+    stamps: Any = None
+    """The present state of what the call will read. If this changes, so do the fingerprints of the task and of its
+    dependents, and the summary counts a changed input."""
+    outputs: Outputs | None = None
+    """What it writes. The task and its dependents are skipped only while these are intact."""
+
+
+CALL_RULES: Final[dict[str, Callable[[Job, Call], Effect | None]]] = {}
+"""Called for each call of the function, each time that it is submitted. `None` declines."""
+OBJECT_RULES: Final[dict[str, Callable[[Job, Any], Any]]] = {}
+"""Called for the instances of a class and its subclasses, at any depth. The result is hashed instead of the object."""
+
+_WRITES: Final = "{} writes, and its output cannot be verified"
+APPENDS_TO_CSV: Final = "to_csv appends to a file, as with single_file=True"
+_COORDINATES: Final = "a task uses a client, a queue, a variable or an event"
+_WRITERS: Final = {
+    "store, to_zarr or to_netcdf": ("dask:load_store_chunk", "dask:store_chunk", "xarray:_finalize_store"),
+    "to_avro": ("dask:_write_avro_part",),
+    "to_csv": ("dask:_write_csv",),
+    "to_hdf": ("dask:_pd_to_hdf",),
+    "to_json": ("dask:write_json_partition",),
+    "to_npy_stack": ("numpy:save",),
+    "to_orc": ("dask:ArrowORCEngine.write_partition",),
+    "to_parquet": (
+        "dask:ToParquet",
+        "dask:ToParquetFunctionWrapper",
+        "dask:ArrowDatasetEngine.write_metadata",
+        "dask:ArrowDatasetEngine.aggregate_metadata",
+    ),
+    "to_sql": ("dask:_to_sql_chunk",),
+    "to_textfiles": ("dask:_to_textfiles_chunk",),
+}
+OBSTACLES: Final[dict[str, str]] = {
+    **{name: _WRITES.format(writer) for writer, names in _WRITERS.items() for name in names},
+    **dict.fromkeys(("starling:get_client", "starling:worker_client", "starling:_Shared"), _COORDINATES),
+    **dict.fromkeys(("starling:Queue", "starling:Variable", "starling:Event"), _COORDINATES),
+    "starling:Actor": "a task uses an actor",
+    "dask:Expr": "a task takes a data frame of Dask as an argument",
+}
+"""A task that refers to one of these functions, classes or their instances always runs, unless a rule describes it."""
+
+
+def is_writer_obstacle(reason: str | None) -> bool:
+    """True for the reason of a known writer whose tasks always run."""
+    return reason is not None and (reason.endswith(_WRITES.format("")) or reason == APPENDS_TO_CSV)
+
+
+def name_of(value: Any) -> str:
+    """The package and the qualified name of a function or class, or of the class of any other object, such as
+    `dask:load_store_chunk`. Libraries move their functions between modules more often than they rename them."""
+    if type(value) is PortableFunction:
+        value = value._function
+    is_named = isinstance(value, (type, types.FunctionType, types.MethodType, types.BuiltinFunctionType))
+    # NumPy's functions are instances of one class.
+    if not is_named and type(value).__name__ != "_ArrayFunctionDispatcher":
+        value = type(value)
+    package = str(getattr(value, "__module__", None)).partition(".")[0]
+    # Under `python -m starling`, Starling's classes have the module names of Dask's.
+    return f"{'starling' if package == 'distributed' else package}:{getattr(value, '__qualname__', '')}"
+
+
+def _describe_lock(job: Job, lock: Any) -> str:
+    return "lock"
+
+
+def _describe_file_manager(job: Job, manager: Any) -> Any:
+    """The last item of the state is a random id."""
+    return manager.__getstate__()[:5]
+
+
+def _describe_portable(job: Job, function: Any) -> Any:
+    """One of Starling's own functions, whose pickle depends on the hash seed."""
+    return function.__name__, getattr(getattr(function, "_function", None), "__module__", None)
+
+
+_LOCKS: Final = ("dask:SerializableLock", "xarray:SerializableLock", "starling:_Leased", "starling:MultiLock")
+OBJECT_RULES.update(dict.fromkeys(_LOCKS, _describe_lock))
+OBJECT_RULES.update(dict.fromkeys(("starling:PortableFunction", "starling:PlanFunction"), _describe_portable))
+OBJECT_RULES["xarray:CachingFileManager"] = _describe_file_manager

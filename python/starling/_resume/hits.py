@@ -1,0 +1,228 @@
+"""Decides whether the records of earlier runs still hold, and turns saved results into calls that load them."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import pickle
+import sys
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from starling._core import plain_results
+from starling._core.session import Session
+from starling._protocol import call_format
+from starling._resume.journal import loading
+from starling._resume.journal.executions import Execution
+from starling._resume.journal.records import NO_KEY, Extent
+from starling._resume.journal.tickets import Outputs
+from starling._resume.observing import stamps
+from starling._resume.summary import Difference
+from starling.errors import ResumeError, StarlingError
+
+if TYPE_CHECKING:
+    from starling._resume.job import Job
+
+PYTHON: Final = "{}.{}".format(*sys.version_info)
+_CALLS_PER_WORKER: Final = 4
+_VALUES_PER_CALL: Final = 2000
+_LOST_RECORD: Final = ""
+"""Stands for the input that has changed if the record of a process's state is missing."""
+
+
+class Verdict(NamedTuple):
+    """Whether what a task has touched is still the same."""
+
+    epoch: int
+    difference: Difference | None = None
+    effects: Execution | None = None
+    """What must be redone if the task is skipped."""
+
+
+class Loader(NamedTuple):
+    """A call that returns a saved result."""
+
+    function: Callable[..., Any]
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+
+
+class Hits:
+    """The view of a run on the records of the earlier ones."""
+
+    def __init__(self, job: Job) -> None:
+        self._job, self._contents = job, job.contents
+        self._verified: set[bytes] = set()
+        self._has_verified_all = False
+        inputs = self._contents.inputs()
+        self._variable_keys = sorted({key for key, _ in inputs if key.startswith(stamps.VARIABLE)})
+        self._variables: set[tuple[str, str]] | None = None
+        # The first input that has changed in each state of a process, or in the states before it.
+        self._states: dict[bytes, str | None] = {NO_KEY: None}
+
+    def judge(self, session: Session, key: bytes, outputs: Sequence[Outputs], names_files: bool) -> Verdict:
+        """A task without a record gets a new epoch, so a lost record can only cause a miss."""
+        job = self._job
+        if (history := self._contents.histories.get(key)) is None:
+            return Verdict(1 if self._contents.has_unobserved_runs and not (outputs or names_files) else job.run)
+        for execution in history.executions:
+            changed = self._find_changed(session, execution.inputs.items()) if execution.inputs else None
+            if changed is not None or (changed := self._find_changed_state(session, execution.state)) is not None:
+                return Verdict(job.run, self._describe(changed))
+        if outputs and (changed := _find_changed_output(history.executions[-1], key, outputs)):
+            return Verdict(job.run, Difference(changed, is_output=True))
+        lost = None
+        if not (candidates := [it for it in history.executions if it.changes or it.outputs]):
+            return Verdict(history.epoch)
+        # A task that two graphs have in common has its effects twice.
+        for execution in itertools.filterfalse(job.effects.is_claimed, candidates):
+            if (lost := job.effects.find_lost_output(execution)) is None:
+                return Verdict(history.epoch, None, execution)
+        return Verdict(job.run, None if lost is None else Difference(lost, is_output=True))
+
+    def _describe(self, key: str) -> Difference | None:
+        kind, name = stamps.split(key)
+        if key == _LOST_RECORD or name in self._job.effects.appended or name in self._job.effects.written:
+            return None
+        return Difference({stamps.VARIABLE: "the variable ", stamps.MODULE: "the module "}.get(kind, "") + name)
+
+    def _find_changed(
+        self, session: Session | None, inputs: Iterable[tuple[str, str]], is_kept: bool = False
+    ) -> str | None:
+        for key, stamp in inputs:
+            if key.startswith(stamps.PATH_KINDS):
+                holds = self._job.effects.holds(key, stamp, accepts_aside=is_kept)
+            elif key.startswith(stamps.VARIABLE):
+                holds = session is None or self._job.options.resume_anyway or (key, stamp) in self._ask_workers(session)
+            else:
+                holds = not key.startswith(stamps.MODULE) or stamps.take(key) == stamp
+            if not holds:
+                return key
+        return None
+
+    def _find_changed_state(self, session: Session, state: bytes) -> str | None:
+        chain, known, states = [], self._states, self._contents.states
+        while state not in known and state in states:
+            chain.append(state)
+            state = states[state].parent
+        changed = known.get(state, _LOST_RECORD)
+        for state in reversed(chain):
+            changed = self._find_changed(session, states[state].inputs, is_kept=True) if changed is None else changed
+            known[state] = changed
+        return changed
+
+    def has_changed_input(self, session: Session | None = None) -> bool:
+        """True if a file that the job has not written has changed, or with a session, a variable."""
+        effects = self._job.effects
+        own = {*effects.written, *effects.appended}
+        own.update(list(map(os.path.dirname, own)))
+        inputs = (it for it in self._contents.inputs() if stamps.split(it[0])[1] not in own)
+        return self._find_changed(session, inputs) is not None
+
+    def _ask_workers(self, session: Session) -> set[tuple[str, str]]:
+        """The stamps of the variables on any worker. Those that have yet to start are assumed to inherit them."""
+        if self._variables is None:
+            keys, answers = self._variable_keys, []
+            call = call_format.pickle_call(call_format.pickle_function(stamps.take_all), (keys,), {})
+            with contextlib.suppress(StarlingError):
+                addresses = [it["address"] for it in session.rpc("workers") if it["python"] == PYTHON]
+                for task in [session.run_on("run", call, {"workers": [address]}) for address in addresses]:
+                    task.wait()
+                    answers += [] if task.failure else [plain_results.load(task)]
+            self._variables = {
+                it for found in answers or [stamps.take_all(keys)] for it in zip(keys, found, strict=True)
+            }
+        return self._variables
+
+    def forget_variables(self) -> None:
+        """Called when the workers are set up."""
+        self._variables = None
+
+    def loaders(self, session: Session, keys: Collection[bytes], expects_more: bool = False) -> dict[bytes, Loader]:
+        """The calls for those saved results that can be read. The others are dropped from the job's contents.
+
+        This waits while workers verify the large ones. With `expects_more`, they verify all at once, in parallel.
+        """
+        values = self._contents.values
+        decoded = {key: saved.decode() for key in keys if (saved := values.get(key)) is not None}
+        extents = {key: it for key, (_, it) in decoded.items() if isinstance(it, Extent) and key not in self._verified}
+        if extents and expects_more and not self._has_verified_all:
+            self._has_verified_all = True
+            others = ((key, saved.decode()[1]) for key, saved in list(values.items()) if key not in self._verified)
+            extents = {key: place for key, place in others if isinstance(place, Extent)}
+        if extents:
+            self._verify(session, extents)
+        found = {}
+        for key, (info, place) in decoded.items():
+            if key in values and (loader := self._loader(place, info.modules)) is not None:
+                found[key] = loader
+            else:
+                values.pop(key, None)
+        return found
+
+    def _loader(self, place: list[bytes] | Extent, module_names: Sequence[str]) -> Loader | None:
+        classes = self._job.classes
+        if isinstance(place, Extent):
+            modules = [sys.modules[name] for name in module_names if name in sys.modules]
+            return Loader(loading.load, (self._job.folder.location, place, dict(classes), modules), {})
+        head, buffers = place[0], list(map(bytearray, place[1:]))
+        if loading.CLASS_BY_VALUE not in head or not classes:
+            return Loader(pickle.loads, (head,), {"buffers": buffers} if buffers else {})
+        if self._job.has_old_workers:
+            return None
+        return Loader(loading.unpickle, ([head, *buffers], dict(classes)), {})
+
+    def _verify(self, session: Session, extents: Mapping[bytes, Extent]) -> None:
+        """Workers read the values, since they must be able to, and together are faster than the client. These calls
+        bypass the queue: the program may add workers, or let their tasks finish, only after this submission."""
+        job, keys = self._job, sorted(extents, key=lambda key: extents[key][:2])
+        job.check_workers(session)
+        if job.has_old_workers:
+            # They cannot load the values.
+            for key in keys:
+                self._contents.values.pop(key, None)
+            return
+        workers = [worker for worker in session.rpc("workers") if worker["python"] == PYTHON]
+        addresses = [it["address"] for at in range(_CALLS_PER_WORKER) for it in workers if at < it["nthreads"]]
+        count = max(1, len(addresses)) * _VALUES_PER_CALL
+        for start in range(0, len(keys), count):
+            self._verify_round(session, {key: extents[key] for key in keys[start : start + count]}, addresses)
+        job.count(
+            damaged=sum(self._contents.values.pop(key, None) is not None for key in keys if key not in self._verified)
+        )
+
+    def _verify_round(self, session: Session, extents: Mapping[bytes, Extent], addresses: Sequence[str]) -> None:
+        keys, location = list(extents), self._job.folder.location
+        if not addresses:
+            return self._verified.update(itertools.compress(keys, loading.find_intact(location, [*extents.values()])))
+        function, calls = call_format.pickle_function(loading.find_intact), []
+        for at, address in enumerate(addresses[: len(keys)]):
+            batch = keys[at :: len(addresses)]
+            call = call_format.pickle_call(function, (location, [extents[key] for key in batch]), {})
+            calls.append((batch, session.run_on("run", call, {"workers": [address]})))
+        for batch, task in calls:
+            task.wait()
+            self._verified.update(() if task.failure else itertools.compress(batch, plain_results.load(task)))
+
+    def drop_unreadable(self, error: Exception) -> bool:
+        """True for the error of a verified value that has become unreadable, as when the journal was deleted. No large
+        value is used after that."""
+        if not isinstance(error, ResumeError) or not str(error).startswith(loading.LOAD_FAILURE):
+            return False
+        values = self._contents.values
+        for key in [key for key, saved in list(values.items()) if isinstance(saved.decode()[1], Extent)]:
+            values.pop(key, None)
+        self._job.count(damaged=1)
+        return True
+
+
+def _find_changed_output(execution: Execution, key: bytes, outputs: Sequence[Outputs]) -> str | None:
+    for each, saved in itertools.zip_longest(outputs, execution.writes.get(key.hex(), ())[: len(outputs)]):
+        try:
+            if each.is_intact(saved):
+                continue
+        except Exception:
+            pass
+        return each.name
+    return None

@@ -1,0 +1,469 @@
+"""`Job`: one run's hold on a journal, from its opening until the job is finished or the run ends."""
+
+from __future__ import annotations
+
+import atexit
+import collections
+import contextlib
+import errno
+import math
+import os
+import threading
+import time
+import weakref
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from starling._core import plain_results
+from starling._core.session import Session, _show_warning
+from starling._core.sizes import parse_bytes
+from starling._protocol import call_format
+from starling._protocol.error_format import CONTROL_ESCAPES
+from starling._resume import target_notes
+from starling._resume.fingerprints.hashing import Facts, Hasher
+from starling._resume.hits import PYTHON, Hits
+from starling._resume.journal import contents, records
+from starling._resume.journal.contents import Contents
+from starling._resume.journal.executions import Change, Execution
+from starling._resume.journal.folder import Folder, open_folder
+from starling._resume.journal.records import Kind, digest
+from starling._resume.journal.writer import OUTAGE, SYNC_SECONDS, Destination, Writer
+from starling._resume.lease import Lease
+from starling._resume.manifest import Manifest
+from starling._resume.observing import hooks, observer, stamps
+from starling._resume.observing.script import ScriptMemory
+from starling._resume.program import Program
+from starling._resume.summary import Difference, Summary, announce, counted
+from starling._resume.undo.effects import Effects
+from starling._resume.undo.policy import SCRIPT_MEMORY_NOTE, UndoPolicy
+from starling.errors import ResumeError, StarlingError
+
+if TYPE_CHECKING:
+    from starling._resume.dask_io.tracker import FileTracker
+
+_DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+_SUMMARY_INTERVAL_SECONDS: Final = 60.0
+_DIFFERENCES_MAX: Final = 10
+_SAMPLES_PER_LABEL: Final = 4
+_CAN_SAVE: Final = "__import__('importlib.util').util.find_spec('starling._resume') is not None"
+_REPAIR: Final = "repair that, or use --start-over (start_over=True)"
+_PROBE_SECONDS: Final = 30.0
+
+
+class Options(NamedTuple):
+    location: str | os.PathLike[str]
+    limit: int | str | None = None
+    resume_anyway: bool = False
+    start_over: bool = False
+    program: Program | None = None
+    is_from_start: bool = False
+    """True if the script has not begun yet."""
+
+
+class Job:
+    """Opens a journal. Raises `ResumeError` if that is in use or unsafe, or if its program or environment was
+    another."""
+
+    def __init__(self, options: Options) -> None:
+        if options.resume_anyway and options.start_over:
+            raise ValueError("resuming anyway and starting over exclude each other: choose one")
+        limit = parse_bytes(options.limit) if isinstance(options.limit, str) else options.limit
+        if limit is not None and (isinstance(limit, bool) or not limit >= 1):
+            raise ValueError(f"the journal's limit is {options.limit!r}: give a size above 0, such as '100 GB'")
+        self.root, self.options, self._pid = open_folder(options.location), options, os.getpid()
+        self.lock = threading.RLock()
+        """Held while fingerprints are assigned, so that no two tasks get the same occurrence number."""
+        self.occurrences: dict[int, int] = {}
+        """How often this run has submitted each impure or wanted task, by a hash that is valid only in this process."""
+        self.classes: dict[str, type] = {}
+        """The classes that are sent with their code, by name."""
+        self.functions: dict[Any, Any] = {}
+        """A cache of `calls.py`."""
+        self.publish: Callable[[Job], None] | None = None
+        """Called every few seconds if the summary has changed."""
+        self.files: FileTracker | None = None
+        """Set by the first client."""
+        self.may_keep_state = False
+        """True once this run has submitted code of the user that can keep what it reads for later tasks."""
+        self.is_edited = False
+        """True if the program differs from that of an earlier run, or one of its tasks does."""
+        self.has_lost_notes = self._has_reported_outage = self._has_manifest = False
+        self._program = options.program or Program.of_this_process()
+        self.is_open, self.is_saving, self.has_old_workers, self.has_client = True, True, False, False
+        self._is_finished = False
+        self._counting, self._probing, self._closed = threading.Lock(), threading.Lock(), threading.Event()
+        self._remote_sessions: weakref.WeakKeyDictionary[Session, set[str]] = weakref.WeakKeyDictionary()
+        self._samples: collections.Counter[str] = collections.Counter()
+        self._setup_counts: collections.Counter[str] = collections.Counter()
+        self._ambiguous_classes: set[str] = set()
+        self._differences: list[str] = []
+        self._printed: list[str] = []
+        self.local_files, self.local_folders = _list_working_directory()
+        with self._explaining_errors():
+            self._lease = self._acquire()
+            try:
+                self._begin_run(None if limit is None else int(limit))
+            except BaseException:
+                self._lease.release()
+                raise
+        atexit.register(self.close)
+        threading.Thread(target=self._serve, name="starling-journal", daemon=True).start()
+
+    @contextlib.contextmanager
+    def _explaining_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            advice = "give a folder that this program and its workers can write to"
+            raise ResumeError(f"the journal {self.root.location} cannot be used ({error}): {advice}") from error
+
+    def _acquire(self) -> Lease:
+        try:
+            self.root.create()
+        except OSError as error:
+            if error.errno not in _DISK_FULL:
+                raise
+        lease = Lease(self.root, announce, lambda: self.stop_saving("its lease was removed, or taken by another run"))
+        if lease.write_error is not None and lease.write_error.errno not in _DISK_FULL:
+            raise lease.write_error
+        return lease
+
+    def _begin_run(self, limit: int | None) -> None:
+        self.folder, self.contents = self._read_or_discard()
+        self.run = self.contents.last_run + 1
+        self.is_resuming = self.contents.manifest is not None
+        self.summary = Summary(self.run, damaged=len(self.contents.damaged_files))
+        self._manifest = Manifest(self.contents.manifest)
+        self._destination = Destination(self.folder.location, self.run, limit)
+        self.destination = self._destination.encode()
+        self.writer = Writer(self._destination, self._handle_failure)
+        self.effects = Effects(self.folder, self.contents, self._log_change)
+        self.hits, self._undo = Hits(self), UndoPolicy(self)
+        is_other_program = self._check_program()
+        inputs = self.contents.inputs()
+        self._check(self._manifest.compare() + self._manifest.compare_observed(inputs, self._program.script))
+        if self.is_resuming:
+            self._announce_resuming(key[2:] for key, _ in inputs if key.startswith(stamps.UNSEEN))
+        try:
+            if self._lease.write_error is not None:
+                raise self._lease.write_error
+            self.folder.create()
+        except OSError as error:
+            self.stop_saving(error.strerror or str(error))
+        self._save_manifest()
+        try:
+            self._undo.begin(is_other_program)
+        except OSError as error:
+            self.effects.put_back()
+            raise ResumeError(f"what an earlier run has written cannot be undone ({error}): {_REPAIR}") from error
+        self._script = ScriptMemory(lambda text: self.write_note(SCRIPT_MEMORY_NOTE, os.fsencode(text)))
+        hooks.install()
+        observer.scripts.append(self._script)
+
+    def _check_program(self) -> bool:
+        """True if the journal is that of another program, and the user wants to use it anyway."""
+        if (manifest := self.contents.manifest) is None:
+            return False
+        self.is_edited = manifest.get("is_edited") or manifest.get("version") not in (None, self._program.version)
+        if (other := self._program.find_other(manifest)) is not None and not self.options.resume_anyway:
+            raise ResumeError(
+                f"the journal {self.root.location} belongs to an unfinished job of {other.translate(CONTROL_ESCAPES)}, "
+                f"and not of {self._program.name}: give another folder, or use --resume-anyway (resume_anyway=True) if "
+                "the program was renamed, or --start-over (start_over=True) to discard that job"
+            )
+        return other is not None
+
+    def _announce_resuming(self, observed: Iterable[str]) -> None:
+        saved = counted(len(self.contents.values), "saved result")
+        announce(f"resuming from {self.root.location}: run {self.run}, {saved}")
+        if unseen := sorted({*observed, *self._manifest.entries["unseen"]}):
+            announce(f"not checked for changes: {_enumerate(unseen)}")
+        if self.contents.has_unobserved_runs:
+            _show_warning(
+                f"the journal {self.root.location} was written by a release that did not observe what tasks read: only "
+                "the files that they name are checked. If other inputs have changed, use --start-over (start_over=True)"
+            )
+
+    def _read_or_discard(self) -> tuple[Folder, Contents]:
+        found = None
+        for folder in contents.job_folders(self.root):
+            # This checks who can write to it.
+            folder.create()
+            if self.options.start_over:
+                target_notes.prepare_discarding(folder)
+            saved = Contents() if self.options.start_over or found else contents.read_job(folder)
+            self.has_lost_notes |= bool(saved.damaged_files)
+            if saved.manifest is not None:
+                found = folder, saved
+                continue
+            if saved.damaged_files:
+                announce(f"the manifest of the journal {self.root.location} is damaged, so the job starts over")
+            contents.remove_job(folder)
+        return found or (self.root.child(f"starling-job-{os.urandom(8).hex()}"), Contents())
+
+    # The manifest.
+
+    def check_environment(self) -> None:
+        """Call this before using fingerprints. Raises `ResumeError` if code has changed that they know only by name."""
+        if self._manifest.has_new_modules() or self._differences or not self._manifest.is_saved:
+            with self.lock:
+                self._check(self._manifest.add_imported_modules())
+                self._save_manifest()
+        if self.effects.lost_inputs:
+            self._undo.check_lost_inputs()
+
+    def note_run(self) -> None:
+        """Called when the program runs a function on the workers."""
+        self.hits.forget_variables()
+        with self.lock:
+            self._manifest.add_unseen("the state that `client.run` sets")
+
+    def note_setup(self, name: str, value: Any) -> None:
+        """Adds what prepares the workers. Raises `ResumeError` if it has changed."""
+        fingerprint = digest(Hasher(self).encode([value], Facts()))
+        self.hits.forget_variables()
+        with self.lock:
+            if name.startswith("the plugin") and not self.options.is_from_start:
+                self._manifest.add_unseen(f"what {name} reads")
+            self._setup_counts[name] += 1
+            number = f" number {self._setup_counts[name]}" if self._setup_counts[name] > 1 else ""
+            self._check(self._manifest.add_setup(name + number, fingerprint))
+            self._save_manifest()
+
+    def note_class(self, cls: type) -> None:
+        """A pickle has only the name of a class, so one that is ambiguous is of no use."""
+        if cls.__name__ not in self._ambiguous_classes and self.classes.setdefault(cls.__name__, cls) is not cls:
+            self._ambiguous_classes.add(cls.__name__)
+            self.classes.pop(cls.__name__, None)
+
+    def _check(self, differences: list[str]) -> None:
+        # They stay, so that a program that catches the error still gets no saved result.
+        self._differences += differences
+        if not self._differences:
+            return
+        text = _enumerate(self._differences)
+        if not self.options.resume_anyway:
+            raise ResumeError(
+                f"the journal {self.root.location} was written in another environment: "
+                f"{text.translate(CONTROL_ESCAPES)}. Use --resume-anyway (resume_anyway=True) to keep its results, "
+                "or --start-over (start_over=True) to discard them"
+            )
+        announce(f"resuming anyway, although {text}")
+        self._differences.clear()
+
+    def _save_manifest(self) -> None:
+        if self._manifest.is_saved:
+            return
+        self._manifest.is_saved, name = True, f"{self.run}.manifest"
+        program = {"program": self._program.name, "version": self._program.version, "is_edited": self.is_edited}
+        body = records.encode_json({**self._manifest.entries, **program, "time": time.time()})
+        record = records.encode(records.checksum_seed(name), Kind.MANIFEST, records.NO_KEY, body)
+        try:
+            if self.is_saving:
+                self.folder.write(name, records.header() + record)
+                self._has_manifest = True
+        except OSError as error:
+            if self._has_manifest:
+                self._manifest.retry_at = time.monotonic() + SYNC_SECONDS
+            else:
+                self.stop_saving(error.strerror or str(error))
+
+    # Records of the client.
+
+    def read_note(self, name: str) -> bytes | None:
+        """The latest note of this name, from an earlier run or from this one."""
+        return self.contents.notes.get(digest(name.encode(errors="surrogatepass")))
+
+    def write_note(self, name: str, value: bytes) -> bool:
+        """Stores a few bytes durably. False if that has failed."""
+        key = digest(name.encode(errors="surrogatepass"))
+        self.contents.notes[key] = value
+        self.append(Kind.NOTE, key, value)
+        return self.writer.sync() and self.is_saving
+
+    def append(self, kind: Kind, key: bytes, body: bytes) -> None:
+        """Adds a record whose loss costs only time."""
+        if self.is_saving:
+            self.writer.append(kind, key, body)
+
+    def _log_change(self, execution: bytes, change: Change) -> None:
+        self.append(Kind.CHANGE, execution, change.encode())
+        self.writer.flush()
+
+    def redo(self, executions: Iterable[Execution]) -> None:
+        """Gives the files the effects of tasks that are skipped."""
+        try:
+            with self.lock:
+                for execution in executions:
+                    self.effects.claim(execution)
+        except OSError as error:
+            raise ResumeError(f"what a finished task has written cannot be restored ({error}): {_REPAIR}") from error
+
+    def wants_sample(self, label: str) -> bool:
+        return self._samples.get(label, 0) < _SAMPLES_PER_LABEL
+
+    def compare_sample(self, label: str, fingerprint: bytes) -> bool:
+        """Records one of the first tasks with this label. True if that of the previous run was another."""
+        if not self.wants_sample(label):
+            return False
+        self._samples[label] += 1
+        key = digest(f"sample {self._samples[label]} {label}".encode(errors="replace"))
+        if (before := self.contents.notes.get(key)) != fingerprint:
+            self.append(Kind.NOTE, key, fingerprint)
+        return before not in (None, fingerprint)
+
+    # What the run reports.
+
+    def count(self, reasons: Mapping[str, int] | None = None, **counts: int) -> None:
+        """Adds to the fields of the summary. `reasons` has the number of tasks for each, or 0."""
+        with self._counting:
+            self.summary.add(reasons, counts)
+
+    def note_difference(self, difference: Difference | None) -> None:
+        if difference is not None:
+            (self.summary.changed_outputs if difference.is_output else self.summary.changed_inputs).add(difference.name)
+
+    def has_changes(self) -> bool:
+        """True if the program or its inputs are known to differ from those of an earlier run."""
+        return self.is_edited or bool(self.summary.changed_inputs)
+
+    def report_difference(self, label: str) -> None:
+        """Names the first task that is not the same as in the previous run."""
+        self.is_edited = True
+        if not any(reason.startswith("the first task") for reason in self.summary.reasons):
+            causes = "its code or arguments have changed, or contain the time or an unseeded random number"
+            self.count({f"the first task that differs from the previous run is `{label}`: {causes}": 0})
+
+    def stop_saving(self, reason: str) -> None:
+        """Warns once. The job continues."""
+        with self._counting:
+            was_saving, self.is_saving = self.is_saving, False
+        if was_saving and not self._is_finished:
+            text = f"no more results are saved in the journal {self.root.location}: {reason}. The job continues"
+            _show_warning(text.translate(CONTROL_ESCAPES))
+
+    def handle_event(self, event: tuple[float, Any]) -> None:
+        """Handles an event of `JOURNAL_TOPIC`, which the workers of all jobs send."""
+        location, run, reason = event[1]
+        if (location, run) == self._destination[:2]:
+            is_missing = reason == os.strerror(errno.ENOENT)
+            self._handle_failure("a worker cannot see the folder, which must be shared" if is_missing else str(reason))
+
+    def _handle_failure(self, reason: str) -> None:
+        if not reason.startswith(OUTAGE):
+            self.stop_saving(reason)
+        elif not self._has_reported_outage:
+            self._has_reported_outage = True
+            text = f"results wait to be saved in the journal {self.root.location}: {reason}. The job continues"
+            _show_warning(text.translate(CONTROL_ESCAPES))
+
+    def watch_workers(self, session: Session) -> None:
+        """For a cluster whose workers may have another release."""
+        self._remote_sessions.setdefault(session, set())
+
+    def check_workers(self, session: Session) -> None:
+        """Asks the workers that have joined since the last call whether they can use a journal."""
+        if (known := self._remote_sessions.get(session)) is None or session.is_over:
+            return
+        with self._probing, contextlib.suppress(StarlingError, TimeoutError):
+            probes = {}
+            for worker in session.rpc("workers", _PROBE_SECONDS):
+                if worker["python"] == PYTHON and worker["address"] not in known:
+                    known.add(worker["address"])
+                    call = call_format.pickle_call(call_format.pickle_function(eval), (_CAN_SAVE, {}), {})
+                    probes[worker["name"]] = session.run_on("run", call, {"workers": [worker["address"]]})
+            for name, probe in probes.items():
+                probe.wait(_PROBE_SECONDS)
+                if probe.failure is None and plain_results.load(probe) is False and not self.has_old_workers:
+                    self.has_old_workers = True
+                    text = f"the worker {name!r} has an older release, and saves no results in the journal: upgrade it"
+                    _show_warning(text)
+
+    def _check_all_workers(self) -> None:
+        for session in list(self._remote_sessions):
+            self.check_workers(session)
+
+    def _serve(self) -> None:
+        observer.this_thread.is_busy = True
+        next_summary, published = 0.0, None
+        while not self._closed.is_set():
+            self._check_all_workers()
+            if self._closed.wait(SYNC_SECONDS):
+                return
+            self.writer.sync()
+            if time.monotonic() >= self._manifest.retry_at:
+                with self.lock:
+                    self._manifest.is_saved, self._manifest.retry_at = False, math.inf
+                    self._save_manifest()
+            if self.publish is not None and published is not self.summary:
+                published = self.summary
+                self.publish(self)
+            if time.monotonic() >= next_summary and self.summary.tasks and self._print_summary():
+                next_summary = time.monotonic() + _SUMMARY_INTERVAL_SECONDS
+
+    def _print_summary(self) -> bool:
+        with self._counting:
+            lines = self.summary.lines()
+            if self.is_open and self.is_resuming:
+                lines[0] = f"so far, {lines[0]}"
+            new, self._printed = [line for line in lines if line not in self._printed], lines
+        for line in new:
+            announce(line)
+        return bool(new)
+
+    # The end.
+
+    def belongs_to_process(self) -> bool:
+        """False in a forked child."""
+        return os.getpid() == self._pid
+
+    def close(self) -> None:
+        """Ends the run, and keeps the journal."""
+        if self._end_run():
+            self.effects.put_back()
+            self._lease.release()
+
+    def _end_run(self) -> bool:
+        if not self.is_open or not self.belongs_to_process():
+            return False
+        self.is_open = False
+        self._closed.set()
+        atexit.unregister(self.close)
+        observer.scripts.remove(self._script)
+        self.writer.end_segment()
+        self.is_saving = False
+        self._print_summary()
+        return True
+
+    def finish(self) -> None:
+        """Ends the run, and deletes the job's files. Raises `ResumeError` if its outputs are not those of an unbroken
+        run, and then keeps them."""
+        if self._is_finished or not self.belongs_to_process():
+            return
+        self._undo.check_finish()
+        if self.files is not None:
+            self.files.finish(self)
+        self._is_finished = True
+        with self._explaining_errors():
+            lease = self._lease if self._end_run() else self._acquire()
+            try:
+                if not lease.is_taken_over():
+                    self._undo.finish()
+                    contents.remove_job(self.folder)
+            finally:
+                lease.release()
+
+
+def _enumerate(items: list[str]) -> str:
+    more = len(items) - _DIFFERENCES_MAX
+    return "; ".join(items[:_DIFFERENCES_MAX] + [f"and {more} more"] * (more > 0))
+
+
+def _list_working_directory() -> tuple[set[str], set[str]]:
+    """The names of its files, and of its folders."""
+    files: set[str] = set()
+    folders: set[str] = set()
+    with contextlib.suppress(OSError), os.scandir() as entries:
+        for entry in entries:
+            (folders if entry.is_dir() else files).add(entry.name)
+    return files, folders

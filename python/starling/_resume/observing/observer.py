@@ -1,0 +1,188 @@
+"""Routes each access of this process to the task that makes it, or else to the script or the process's memory."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import os
+import stat
+import sys
+import threading
+from collections.abc import Callable, Iterable
+from types import FrameType
+from typing import Any, Final, Protocol
+
+from starling._core import task_context
+from starling._resume.observing import stamps
+from starling._resume.observing.accesses import CONNECTION, Accesses
+from starling._resume.observing.callers import Caller, Origin, find_caller
+
+_KEPT_INPUTS_MAX: Final = 200_000
+_TOO_MANY: Final = stamps.STATUS + "/", stamps.MISSING
+_READ_ONLY_ACTIONS: Final = ("read", "escape", "open_database")
+_SYSTEM_FOLDERS: Final = (
+    *("/proc/", "/sys/", "/dev/", "/run/secrets/", "/var/run/", "/bin/", "/lib/", "/lib64/"),
+    *(f"/usr/{name}/" for name in ("bin", "lib", "lib64", "share")),
+    *(f"/etc/{name}" for name in ("fonts/", "group", "hosts", "localtime", "mime.types", "os-release", "passwd")),
+    *(f"/etc/{name}" for name in ("pki/", "resolv.conf", "ssl/", "timezone")),
+    *(f"{prefix}/{name}/" for prefix in {sys.prefix, sys.base_prefix} for name in ("bin", "lib", "share", "ssl")),
+)
+_PACKAGE_FOLDERS: Final = ("/site-packages/", "/dist-packages/", "/__pycache__/")
+
+
+class Task(Protocol):
+    def accesses(self) -> Accesses: ...
+
+
+class Memory:
+    """The inputs that this process may have kept: in a module, a cache or a plugin."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.inputs: dict[tuple[str, str], None] = {}
+        self.subscribers: dict[bytes, collections.deque[tuple[str, str]]] = {}
+        """For each run, the inputs that its journal lacks."""
+
+    def add(self, inputs: Iterable[tuple[str, str]]) -> None:
+        with self.lock:
+            for item in inputs:
+                if item in self.inputs:
+                    continue
+                if len(self.inputs) >= _KEPT_INPUTS_MAX:
+                    self.inputs.clear()
+                self.inputs[item] = None
+                for pending in self.subscribers.values():
+                    # A run that has ended takes nothing. Any other is told of an input that cannot hold.
+                    pending.append(item if len(pending) < _KEPT_INPUTS_MAX - 1 else _TOO_MANY)
+
+    def subscribe(self, run: bytes) -> collections.deque[tuple[str, str]]:
+        """Forgets the inputs that have changed, or a process that outlives a run could never save anything again."""
+        outdated = [it for it in list(self.inputs) if not _holds(*it)]
+        with self.lock:
+            for item in outdated:
+                self.inputs.pop(item, None)
+            # Of a module that was imported again, only the last version is in use.
+            self.subscribers[run] = collections.deque(dict(list(self.inputs)).items(), _KEPT_INPUTS_MAX)
+            return self.subscribers[run]
+
+    def unsubscribe(self, run: bytes) -> None:
+        with self.lock:
+            del self.subscribers[run]
+
+
+def _holds(key: str, stamp: str) -> bool:
+    """A module that the client has sent may have no file here."""
+    now = stamps.take(key, stamp)
+    return stamps.are_equal(now, stamp) or (key.startswith(stamps.CODE) and now == stamps.MISSING)
+
+
+class _Thread(threading.local):
+    is_busy = False
+    """True while the observer itself works."""
+
+
+class Unobserved:
+    """A context in which this thread's accesses are not reported."""
+
+    def __enter__(self) -> None:
+        self._was_busy, this_thread.is_busy = this_thread.is_busy, True
+
+    def __exit__(self, *_: object) -> None:
+        this_thread.is_busy = self._was_busy
+
+
+this_thread: Final = _Thread()
+memory: Final = Memory()
+running: Final[dict[int, Task]] = {}
+"""The tasks that have a ticket, by thread."""
+scripts: Final[list[Callable[..., None]]] = []
+"""Called with the caller, the action and the arguments of each access of the script."""
+open_outputs: Final[set[str]] = set()
+"""The files that tasks have left open for writing. Later tasks may write to them unobserved."""
+is_worker_process = False
+"""Set before a worker process has its slot."""
+_cache_folder: Final = os.path.join(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "")
+
+
+def is_in_worker_process() -> bool:
+    """False in a client, whose workers may be threads."""
+    return is_worker_process or task_context.process_slot is not None
+
+
+def is_ignored(path: str) -> bool:
+    """True for the files of the system and of installed packages, and for the caches of libraries."""
+    path += "/"
+    if path.startswith(_SYSTEM_FOLDERS):
+        return not path.startswith("/dev/shm/")
+    return path.startswith(_cache_folder) or any(folder in path for folder in _PACKAGE_FOLDERS)
+
+
+def find_open_output(written: Iterable[str]) -> str | None:
+    """Takes the paths that a task has written. Only Linux lists the open files of a process."""
+    candidates, found = {*open_outputs, *map(os.path.realpath, written)}, set()
+    with contextlib.suppress(OSError), os.scandir("/proc/self/fd") as descriptors:
+        for link in descriptors:
+            with contextlib.suppress(OSError):
+                if (path := os.readlink(link)) in candidates and link.stat(
+                    follow_symlinks=False
+                ).st_mode & stat.S_IWUSR:
+                    found.add(path)
+    open_outputs.intersection_update(found)
+    open_outputs.update(found)
+    return min(found, default=None)
+
+
+def report(frame: FrameType | None, action: str, name: str, *details: Any) -> None:
+    """Calls the method `action` of :class:`Accesses`, for an access from `frame`. The thread must be busy."""
+    thread = threading.get_ident()
+    if (task := running.get(thread)) is not None:
+        return _report_to(task, find_caller(frame), action, name, details)
+    is_worker = is_in_worker_process()
+    if running and thread not in task_context.functions_by_thread and (is_worker or not _is_main_thread(thread)):
+        return _report_from_helper_thread(frame, is_worker, action, name, details)
+    if (caller := find_caller(frame)) is None or not _matters(caller, action, name):
+        return
+    is_set_up = (is_worker or thread in task_context.functions_by_thread) and not caller.is_in_script
+    if action == "read" and (caller.top_level or name.startswith(stamps.CODE) or (is_set_up and caller.function)):
+        memory.add([(name, details[0] if details else stamps.take(name))])
+    elif caller.top_level is not Origin.LIBRARY:
+        for script in scripts:
+            script(caller, action, name, *details)
+
+
+def _is_main_thread(thread: int) -> bool:
+    return thread == threading.main_thread().ident
+
+
+def _report_from_helper_thread(
+    frame: FrameType | None, is_worker: bool, action: str, name: str, details: tuple[Any, ...]
+) -> None:
+    """Such a thread, as Zarr's, works for one of the running tasks. In a client, it may also be the script's."""
+    tasks, frames = list(running.items()), sys._current_frames()
+    for thread, task in tasks:
+        if (caller := find_caller(frame, frames.get(thread))) is None:
+            continue
+        if name == CONNECTION and caller.function is None:
+            # A known reader or writer uses an object store.
+            continue
+        if action in _READ_ONLY_ACTIONS or (is_worker and len(tasks) == 1):
+            _report_to(task, caller, action, name, details)
+        else:
+            _report_to(task, caller, "refuse", "runs while another thread writes files", ())
+
+
+def _report_to(task: Task, caller: Caller | None, action: str, name: str, details: tuple[Any, ...]) -> None:
+    if caller is None or not _matters(caller, action, name):
+        return
+    accesses = task.accesses()
+    try:
+        getattr(accesses, action)(caller, name, *details)
+    except Exception as error:
+        accesses.refuse(caller, f"could not be observed ({error!r})")
+
+
+def _matters(caller: Caller, action: str, name: str) -> bool:
+    """While it is imported, a library probes much, but only the files that it reads are inputs."""
+    if caller.top_level is not Origin.LIBRARY:
+        return True
+    return action == "read" and name.startswith(stamps.CONTENTS) and stamps.status(name[2:]) != stamps.MISSING

@@ -1,0 +1,158 @@
+"""Inputs and their stamps. An input is a kind, followed by a path or a name. Its stamp changes when it does."""
+
+from __future__ import annotations
+
+import hashlib
+import importlib.util
+import os
+import stat
+from collections.abc import Collection, Iterable, Iterator
+from typing import Final
+
+CONTENTS: Final = "r:"
+STATUS: Final = "s:"
+"""The size and the modification time of a file."""
+NAMED: Final = "n:"
+"""The same for a file that the task only names."""
+EXISTENCE: Final = "k:"
+LISTING: Final = "l:"
+TREE: Final = "t:"
+"""A file, or all files below a folder."""
+PREFIX: Final = "p:"
+"""The start of a file that may grow."""
+VARIABLE: Final = "e:"
+MODULE: Final = "m:"
+"""A module that was not found."""
+CODE: Final = "c:"
+"""The source of one of the user's modules. A change stops the run."""
+UNSEEN: Final = "u:"
+"""A description of something that cannot be observed. It has no stamp."""
+PATH_KINDS: Final = (CONTENTS, STATUS, NAMED, EXISTENCE, LISTING, TREE, PREFIX)
+
+MISSING: Final = "missing"
+FOLDER: Final = "folder"
+_FILE: Final = "file"
+SMALL_BYTES_MAX: Final = 64 * 1024
+"""The contents of a file of up to this size are hashed, and are saved before a task overwrites it."""
+_SAMPLE_BYTES: Final = 1024
+_stat: Final = os.stat
+"""The function before it is wrapped."""
+
+
+def split(key: str) -> tuple[str, str]:
+    """The kind of an input, and its path or name."""
+    return key[:2], key[2:]
+
+
+def take(key: str, like: str = "") -> str:
+    """The present stamp of an input in this process. That of a prefix has the size of the stamp `like`."""
+    kind, name = split(key)
+    if kind == VARIABLE:
+        return MISSING if (value := os.environ.get(name)) is None else _hash(os.fsencode(value))
+    if kind == MODULE:
+        return MISSING if importlib.util.find_spec(name) is None else _FILE
+    if kind == CODE:
+        return of_source_file(name)
+    if kind == LISTING:
+        return of_listing(name)
+    if kind == PREFIX:
+        return _of_prefix(name, size_in(like or status(name)))
+    if kind == UNSEEN:
+        return ""
+    found = status(name) if kind in (STATUS, NAMED, EXISTENCE) else of_file(name)
+    if kind == TREE and found == FOLDER:
+        return _hash(os.fsencode(repr(sorted(_walk(name)))))
+    return project(kind, found)
+
+
+def take_all(keys: Iterable[str]) -> list[str]:
+    """A task."""
+    return list(map(take, keys))
+
+
+def status(path: str) -> str:
+    try:
+        found = _stat(path)
+    except (OSError, ValueError):
+        return MISSING
+    if stat.S_ISREG(found.st_mode):
+        return f"{found.st_size}:{found.st_mtime_ns}"
+    return FOLDER if stat.S_ISDIR(found.st_mode) else "special"
+
+
+def of_file(path: str) -> str:
+    """The status, and for a small file the hash of its contents."""
+    found = status(path)
+    if 0 <= size_in(found) <= SMALL_BYTES_MAX and (data := read_bytes(path, 0, SMALL_BYTES_MAX + 1)) is not None:
+        return f"{found}:{_hash(data)}"
+    return found
+
+
+def project(kind: str, stamp: str) -> str:
+    """The part of a file's stamp that an input of this kind depends on."""
+    if size_in(stamp) < 0 or kind in (CONTENTS, TREE):
+        return stamp
+    return _FILE if kind == EXISTENCE else ":".join(stamp.split(":")[:2])
+
+
+def are_equal(first: str, second: str) -> bool:
+    """Small files are equal if their contents are."""
+    return first == second or (first.count(":") == second.count(":") == 2 and first[-32:] == second[-32:])
+
+
+def size_in(stamp: str) -> int:
+    """-1 unless this is the stamp of a file."""
+    size, is_file, _ = stamp.partition(":")
+    return int(size) if is_file else -1
+
+
+def mtime_ns_in(stamp: str) -> int:
+    return int(stamp.split(":")[1])
+
+
+def of_listing(folder: str, added: Collection[str] = (), removed: Collection[str] = ()) -> str:
+    try:
+        names = set(os.listdir(folder))
+    except (OSError, ValueError):
+        if not added:
+            return MISSING
+        names = set()
+    return _hash(os.fsencode("/".join(sorted(names.union(added).difference(removed)))))
+
+
+def of_source(text: str) -> str:
+    return _hash(text.encode(errors="surrogatepass"))
+
+
+def of_source_file(path: str) -> str:
+    if (data := read_bytes(path)) is None:
+        return MISSING
+    try:
+        return of_source(importlib.util.decode_source(data))
+    except (SyntaxError, ValueError):
+        return _hash(data)
+
+
+def read_bytes(path: str, offset: int = 0, count: int = -1) -> bytes | None:
+    """`None` if the file cannot be read."""
+    try:
+        with open(path, "rb") as file:
+            file.seek(offset)
+            return file.read(count)
+    except OSError:
+        return None
+
+
+def _of_prefix(path: str, size: int) -> str:
+    count = max(0, min(size, _SAMPLE_BYTES))
+    sample = read_bytes(path, size - count, count)
+    return MISSING if sample is None or len(sample) < count else f"{size}:{_hash(sample)}"
+
+
+def _walk(root: str) -> Iterator[tuple[str, str]]:
+    for parent, _, names in os.walk(root):
+        yield from ((os.path.relpath(path, root), status(path)) for path in (os.path.join(parent, it) for it in names))
+
+
+def _hash(data: bytes) -> str:
+    return hashlib.sha256(data).hexdigest()[:32]

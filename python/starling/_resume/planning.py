@@ -1,0 +1,383 @@
+"""Replaces the finished tasks of a graph by tasks that load their results, and gives the others tickets.
+
+A task's fingerprint includes those of its inputs. So whatever invalidates a result only has to change one fingerprint:
+changed inputs begin a new *epoch* of their task, and an impure task that runs again begins a new *draw*.
+"""
+
+from __future__ import annotations
+
+import collections
+import itertools
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
+
+from dask.utils import key_split
+
+from starling._dask_compat.exchange import bundle_of, cuts_of
+from starling._dask_compat.graphs import Task
+from starling._graph.graph import Key, TaskGraph, layer_of
+from starling._graph.lookup import look_up_futures
+from starling._graph.target import Target
+from starling._resume.fingerprints import identity, rules
+from starling._resume.fingerprints.describing import NOT_A_TASK, Describer
+from starling._resume.fingerprints.identity import Place, Traits
+from starling._resume.job import Job
+from starling._resume.journal import records
+from starling._resume.journal.records import RECEIPT, Kind, digest, in_epoch
+from starling._resume.journal.tickets import NO_FILES, KnownFiles, Priority
+from starling.future import Future
+
+_ALWAYS_SAVED_DEPENDENTS_MIN: Final = 8
+"""Saving an impure result that so many tasks take costs little beside sending it to them."""
+_REDRAWN: Final = "an impure task that they depend on had to run again; dask.annotate(resume=True) always saves it"
+_NO_TRAITS: Final = Traits()
+
+
+class ResumePlan:
+    """The fingerprints of a graph. Constructing it changes the graph, and may wait for workers to verify results."""
+
+    def __init__(self, job: Job, graph: TaskGraph, target: Target) -> None:
+        self._job, self._graph, self._session = job, graph, target.session
+        # A loading task has no inputs, so whether its key is ambiguous must be known before.
+        if (job.is_resuming and graph.keeps_futures) or target.session.find_all(graph.nodes):
+            look_up_futures(graph, target)
+        existing, graph.existing = graph.existing, {}
+        describer = Describer(job, target.session, graph.nodes, existing)
+        try:
+            self._tasks = describer.describe_all(graph.wanted)
+        except Exception as error:
+            # The graph can still be computed.
+            unknown = Traits()
+            unknown.obstacle = f"the graph cannot be hashed ({error!r})"
+            self._tasks = dict.fromkeys(graph.wanted, (b"", (), unknown))
+        self._has_user_code = describer.hasher.has_user_code
+        job.check_environment()
+        self._outputs = set(map(graph.resolve, graph.wanted))
+        self._fingerprints: dict[Key, bytes] = {}
+        self._keys: dict[Key, bytes] = {}
+        """The key in the journal of each resumable task."""
+        self._obstacles: dict[Key, str] = {}
+        self._suffixes: dict[Key, bytes] = {}
+        self._places: dict[Key, Place] = {}
+        """In a first run, only for the tasks that have files."""
+        self._files: dict[Key, Traits] = {}
+        self._unticketed: dict[Key, Sequence[Key]] = {}
+        """The inputs of each task that must run, until it has a ticket."""
+        self._data_paths: dict[Key, Traits] = {}
+        self._priorities: dict[Key, int] = {}
+        self._impure: set[Key] = set()
+        self._redrawn: set[Key] = set()
+        self._apply_annotations()
+        with job.lock:
+            try:
+                self._assign(self._tasks, {})
+            finally:
+                job.effects.planned.clear()
+        self._resume(describer.samples)
+        self._choose_priorities()
+        self._writers = {
+            key
+            for key, (_, _, it) in self._tasks.items()
+            if it and (it.outputs or rules.is_writer_obstacle(it.obstacle))
+        }
+        # The graph refers to this object, and a cycle would delay the release of its tasks.
+        del self._graph, self._tasks
+
+    def _apply_annotations(self) -> None:
+        graph = self._graph
+        annotations = {graph.resolve(key): it for key, it in (graph.annotations.get("resume") or {}).items()}
+        if (outer := identity.current_annotation()) is not None:
+            annotations = {**dict.fromkeys(self._outputs if outer else self._tasks, bool(outer)), **annotations}
+        # Dask marks the tasks without an annotation by an object.
+        for key, value in annotations.items():
+            if isinstance(value, int) and key in self._tasks:
+                (self._priorities if value else self._obstacles)[key] = Priority.ALWAYS if value else identity.OPTED_OUT  # type: ignore[assignment]
+        if graph.options.get("actors") not in (None, False):
+            self._obstacles.update(dict.fromkeys(self._tasks, "the computation has actors"))
+
+    # Fingerprints.
+
+    def _assign(self, keys: Iterable[Key], seen: dict[bytes, int] | None) -> None:
+        """Computes fingerprints in topological order. `seen` is `None` if the tasks have their occurrence numbers."""
+        tasks, fingerprints, record_keys, outputs = self._tasks, self._fingerprints, self._keys, self._outputs
+        job, obstacles, data_paths, get = self._job, self._obstacles, self._data_paths, self._fingerprints.__getitem__
+        salt, occurrences, is_resuming = self._session.code.reloads, job.occurrences, job.is_resuming
+        for key in keys:
+            local, inputs, traits = tasks[key]
+            if local is None or inputs is NOT_A_TASK:
+                self._assign_to_value(key)
+                continue
+            if data_paths and not data_paths.keys().isdisjoint(inputs):
+                traits = self._with_data_paths(traits, inputs)
+            if traits is not None and traits.obstacle:
+                obstacles[key] = traits.obstacle
+            if obstacles and key in obstacles:
+                continue
+            try:
+                fingerprint = digest(b"".join([local, salt, *map(get, inputs)]))
+            except KeyError:
+                obstacles[key] = next(
+                    (obstacles[name] for name in inputs if name in obstacles), "the graph has a cycle"
+                )
+                continue
+            if seen is not None:
+                # Two keys are two executions, and so are two submissions of an impure or wanted task.
+                in_graph = seen[fingerprint] = seen.get(fingerprint, -1) + 1
+                in_run = 0
+                if (traits is not None and traits.is_impure) or key in outputs:
+                    token = hash(fingerprint) + in_graph
+                    in_run = occurrences[token] = occurrences.get(token, -1) + 1
+                if in_graph or in_run:
+                    self._suffixes[key] = b" %d %d" % (in_graph, in_run)
+                    fingerprint = digest(fingerprint + self._suffixes[key])
+            elif key in self._suffixes:
+                fingerprint = digest(fingerprint + self._suffixes[key])
+            if is_resuming or (traits is not None and (traits.paths or traits.outputs or traits.input_stamps)):
+                self._assign_with_history(key, fingerprint, traits or _NO_TRAITS)
+            else:
+                fingerprints[key] = record_keys[key] = fingerprint
+            if traits is not None and traits.is_impure:
+                self._impure.add(key)
+
+    def _assign_to_value(self, key: Key) -> None:
+        """For an alias, a value of the graph, or a future."""
+        local, inputs, traits = self._tasks[key]
+        if local is None:
+            for table in (self._fingerprints, self._obstacles, self._data_paths):
+                if inputs[0] in table:
+                    table[key] = table[inputs[0]]  # type: ignore[assignment]
+            if key in self._obstacles:
+                self._fingerprints.pop(key, None)
+        elif traits is not None and traits.obstacle:
+            self._obstacles[key] = traits.obstacle
+        elif key not in self._obstacles:
+            self._fingerprints[key] = local
+            if traits is not None:
+                self._data_paths[key] = traits
+
+    def _with_data_paths(self, traits: Traits | None, inputs: Iterable[Key]) -> Traits:
+        """The paths in a value are arguments of the tasks that take it."""
+        merged = Traits().merge(traits or _NO_TRAITS)
+        for name in inputs:
+            merged.update(self._data_paths.get(name, _NO_TRAITS))
+        return merged
+
+    def _assign_with_history(self, key: Key, fingerprint: bytes, traits: Traits) -> None:
+        job, contents = self._job, self._job.contents
+        place = self._places[key] = identity.locate(job, self._session, fingerprint, traits)
+        record_key = place.value_key
+        if traits.paths or traits.outputs:
+            self._files[key] = traits
+        if place.effects is not None and not self._redrawn:
+            job.effects.planned.update(place.effects.outputs)
+        if place.key in contents.volatile:
+            self._obstacles[key] = contents.volatile[place.key]
+            self._fingerprints.pop(key, None)
+            self._keys.pop(key, None)
+            return
+        draw = 1
+        if traits.is_impure:
+            draw = job.run if key in self._redrawn else contents.draws.get(record_key, 1)
+            if (saved := contents.values.get(record_key)) is not None and saved.run >= draw:
+                draw = saved.run
+            elif saved is not None:
+                del contents.values[record_key]
+        self._keys[key], self._fingerprints[key] = record_key, in_epoch(record_key, draw)
+
+    # Hits.
+
+    def _resume(self, samples: list[Key]) -> None:
+        job, obstacles = self._job, self._obstacles
+        running = [
+            key for key, (local, inputs, _) in self._tasks.items() if local is not None and inputs is not NOT_A_TASK
+        ]
+        task_count, reasons = len(running), collections.Counter[str]()
+        if job.is_resuming:
+            needed, lost_hits = self._load_hits()
+            running = [key for key in running if key in needed]
+            reasons.update({_REDRAWN: lost_hits} if lost_hits else {})
+            job.is_edited |= lost_hits > 0
+            self._redo_effects(needed)
+        self._unticketed = {key: self._tasks[key][1] for key in (needed if job.is_resuming else self._tasks)}
+        if job.files is not None:
+            writes = {key: it.outputs for key, (_, _, it) in self._tasks.items() if it is not None and it.outputs}
+            pending = [output for key in (running if writes else ()) for output in writes.pop(key, ())]
+            job.files.prepare_writes(pending, list(itertools.chain.from_iterable(writes.values())))
+        reasons.update(obstacles[key] for key in (running if obstacles else ()) if key in obstacles)
+        differing = set(filter(self._differs, samples))
+        names = (key_split(layer_of(key)) for key in (running if differing else ()) if key in differing)
+        # Dask's last task only collects the results.
+        if name := next((it for it in names if not it.startswith("finalize")), None):
+            job.report_difference(name)
+        job.count(reasons, tasks=task_count, resumed=task_count - len(running))
+        job.writer.flush()
+
+    def _redo_effects(self, running: set[Key]) -> None:
+        effects = {key: it.effects for key, it in self._places.items() if it.effects is not None}
+        repeated = {it for key, it in effects.items() if key in running}
+        self._job.redo([it for it in dict.fromkeys(effects.values()) if it not in repeated])
+
+    def _differs(self, key: Key) -> bool:
+        """True if the task's function or arguments are not those of its counterpart in the previous run."""
+        if key not in self._fingerprints or (local := self._tasks[key][0]) is None:
+            return False
+        return self._job.compare_sample(key_split(layer_of(key)), digest(local))
+
+    def _load_hits(self) -> tuple[set[Key], int]:
+        """Puts loading tasks into the graph. Returns the keys that must run, and how many of these had been saved."""
+        job, keys = self._job, self._keys
+        hits = {key for key, record_key in keys.items() if record_key in job.contents.values}
+        search = _Search(self._tasks, hits, self._impure)
+        pending = list(self._graph.wanted)
+        while pending:
+            search.require(pending)
+            loaders = job.hits.loaders(self._session, [keys[key] for key in search.loaded])
+            pending = [key for key in search.loaded if keys[key] not in loaders]
+            hits.difference_update(pending)
+            search.loaded.difference_update(pending)
+        nodes = {}
+        for key in search.loaded:
+            function, args, kwargs = loaders[keys.pop(key)]
+            nodes[key] = Task(key, function, *args, **kwargs)
+        if nodes:
+            self._graph.nodes = {**self._graph.nodes, **nodes}
+        self._redrawn = self._impure & search.running
+        self._assign([key for key in self._tasks if key in search.stale or key in self._redrawn], None)
+        if draws := b"".join(keys[key] for key in self._redrawn if key in keys):
+            job.append(Kind.DRAWS, records.NO_KEY, draws)
+        return search.running, search.lost_hits
+
+    # Tickets.
+
+    def _choose_priorities(self) -> None:
+        priorities, tasks = self._priorities, self._tasks
+        if self._impure:
+            uses = collections.Counter(itertools.chain.from_iterable([inputs for _, inputs, _ in tasks.values()]))
+            if self._graph.keeps_futures or max(uses.values(), default=0) > 1:
+                self._protect_draws(uses)
+        priorities.update((key, Priority.ALWAYS) for key, it in self._files.items() if it.outputs and key in self._keys)
+        self._exclude_shuffles(self._graph.nodes)
+
+    def _protect_draws(self, uses: collections.Counter[Key]) -> None:
+        """Prefers the first result after each impure task that several tasks take, or that later graphs may take."""
+        graph = self._graph
+        unprotected: set[Key] = set()
+        for key, (local, inputs, _) in self._tasks.items():
+            if key in self._impure or not unprotected.isdisjoint(inputs):
+                if uses[key] + (key in self._outputs) * (1 + graph.keeps_futures) < 2:
+                    unprotected.add(key)
+                    continue
+                is_common = uses[key] >= _ALWAYS_SAVED_DEPENDENTS_MIN
+                source = graph.resolve(key) if local is None else key
+                self._priorities.setdefault(source, Priority.ALWAYS if is_common else Priority.SHARED_DRAW)
+
+    def _exclude_shuffles(self, nodes: Mapping[Key, Any]) -> None:
+        """The client rewrites shuffles to fit the cluster, so their steps may have other values in each run."""
+        excluded: list[Key] = []
+        for key in [key for key, node in nodes.items() if isinstance(node, Task) and node.block_fusion]:
+            if (cuts := cuts_of(nodes[key])) is not None:
+                excluded += [key, *map(self._graph.resolve, cuts)]
+            elif bundle_of(nodes[key]) or getattr(nodes[key].func, "__name__", "") in ("plan_joins", "join_partition"):
+                excluded.append(key)
+        self._priorities.update(dict.fromkeys(excluded, Priority.NEVER))
+
+    def find_checkpoints(self, graph: TaskGraph) -> set[Key]:
+        """The results that must be saved, and the last ones that can be before a write or a shuffle. Only those of the
+        user's own functions are likely to be worth a task of their own."""
+        nodes, priorities = graph.nodes, self._priorities
+        found = {key for key, priority in priorities.items() if priority >= Priority.SHARED_DRAW}
+        if self._has_user_code:
+            unsaved = [*self._obstacles, *(key for key, priority in priorities.items() if priority == Priority.NEVER)]
+            found.update(graph.resolve(name) for key in unsaved if key in nodes for name in nodes[key].dependencies)
+        return found & self._keys.keys()
+
+    def is_saved_whole(self, key: Key) -> bool:
+        """True if the result must not be split into parts, which are never saved."""
+        return key in self._keys and (type(key) is str or self._priorities.get(key) == Priority.ALWAYS)
+
+    def ticket(self, key: Key, steps: list[Key] | None) -> bytes | None:
+        """The ticket of a task, which may be fused from several steps."""
+        steps = steps or [key]
+        self._absorb_inputs(steps)
+        priority = self._priorities.get(key) if key in self._keys else Priority.NEVER
+        if priority is None:
+            priority = Priority.WANTED if key in self._outputs else Priority.INTERMEDIATE
+        files = NO_FILES
+        if self._files and (known := [it for it in steps if it in self._files]):
+            named = Traits()
+            for step in known:
+                named.update(self._files[step])
+            outputs = {self._places[it].key: self._files[it].outputs for it in known if self._files[it].outputs}
+            files = KnownFiles(named.paths, outputs)
+        is_writer = bool(self._writers) and not self._writers.isdisjoint(steps)
+        return identity.encode_ticket(self._job, self._receipts_of(steps), priority, files, is_writer)
+
+    def _receipts_of(self, keys: Iterable[Key]) -> bytes:
+        places, record_keys = self._places, self._keys
+        return b"".join(
+            [
+                places[it].receipt if it in places else RECEIPT.pack(record_keys[it], 1)
+                for it in keys
+                if it in record_keys
+            ]
+        )
+
+    def _absorb_inputs(self, steps: list[Key]) -> None:
+        """Tasks get their tickets after their inputs. So an input without one is not going to run as it was planned."""
+        unticketed, absorbed = self._unticketed, []
+        pending = [name for step in steps for name in unticketed.pop(step, ())]
+        while pending := [name for name in dict.fromkeys(pending) if name in unticketed]:
+            absorbed += pending
+            pending = [name for key in pending for name in unticketed.pop(key)]
+        if absorbed and (receipts := self._receipts_of(absorbed)):
+            self._job.append(Kind.ABSORBED, records.NO_KEY, receipts)
+
+    def label_futures(self, futures: dict[Key, Future]) -> None:
+        """Gives the futures their fingerprints, for the tasks that will depend on them."""
+        self._job.writer.flush()
+        for key, future in futures.items():
+            if not hasattr(future._task, "fingerprint") and (
+                found := self._fingerprints.get(key) or self._obstacles.get(key)
+            ):
+                future._task.fingerprint = found
+
+
+class _Search:
+    """Finds the tasks that must run. If one is impure, the saved results of its dependents are of another draw."""
+
+    def __init__(self, tasks: dict[Key, Any], hits: set[Key], impure: set[Key]) -> None:
+        self._tasks, self._hits, self._impure = tasks, hits, impure
+        self.running: set[Key] = set()
+        self.loaded: set[Key] = set()
+        self.stale: set[Key] = set()
+        self.lost_hits = 0
+        self._dependents: dict[Key, list[Key]] = collections.defaultdict(list)
+        for key, (_, inputs, _) in tasks.items() if impure else ():
+            for name in inputs:
+                self._dependents[name].append(key)
+
+    def require(self, keys: list[Key]) -> None:
+        stack = list(keys)
+        while stack:
+            key = stack.pop()
+            if key in self._hits:
+                self.loaded.add(key)
+            elif key not in self.running:
+                self.running.add(key)
+                stack += self._tasks[key][1]
+                if key in self._impure:
+                    stack += self._invalidate_dependents(key)
+
+    def _invalidate_dependents(self, key: Key) -> list[Key]:
+        """Returns those that were to be loaded."""
+        stack, needed = list(self._dependents[key]), []
+        while stack:
+            if (name := stack.pop()) not in self.stale:
+                self.stale.add(name)
+                stack += self._dependents[name]
+                self.lost_hits += name in self._hits
+                self._hits.discard(name)
+                if name in self.loaded:
+                    self.loaded.remove(name)
+                    needed.append(name)
+        return needed

@@ -1,0 +1,150 @@
+"""`Recording`: observes one execution of a call that has a ticket, and writes its records."""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from collections.abc import Sequence
+from typing import Any, Final
+
+from starling._core import task_context
+from starling._protocol.wire import Buffer, Received
+from starling._resume import saving
+from starling._resume.journal import records, tickets
+from starling._resume.journal.records import Kind
+from starling._resume.journal.tickets import Priority
+from starling._resume.observing import hooks, libraries, observer, stamps, zarr_writes
+from starling._resume.observing.accesses import Accesses
+from starling._resume.observing.observer import Unobserved
+
+_FLUSH_AFTER_SECONDS: Final = 0.002
+"""The records of a `map` whose tasks are quicker are written in batches."""
+_SYNC_AFTER_SECONDS: Final = 0.05
+"""The outputs of a task that took so long are synced before it is recorded."""
+_NEVER: Final = int(Priority.NEVER)
+_known_modules: Final[set[str]] = set()
+_module_count = 0
+
+
+class Recording:
+    """It begins with its construction, and ends with :meth:`close`, on the task's thread."""
+
+    __slots__ = ("_accesses", "_call", "_files", "_obstacle", "_started", "_states", "_stream", "_thread", "_ticket")
+
+    def __init__(self, call: Received) -> None:
+        self._call, self._ticket, self._thread = call, tickets.read(call), threading.get_ident()
+        self._stream = saving.saver.stream(self._ticket.destination)
+        self._accesses: Accesses | None = None
+        self._obstacle: str | None = None
+        self._files = tickets.NO_FILES
+        self._states: dict[bytes, list[Any]] = {}
+        if self._ticket.pickled_files:
+            self._prepare_files()
+        if task_context.client_threads:
+            task_context.client_threads.discard(self._thread)
+        if zarr_writes.writing_threads:
+            zarr_writes.writing_threads.discard(self._thread)
+        observer.running[self._thread] = self
+        self._started = time.perf_counter()
+
+    def _prepare_files(self) -> None:
+        try:
+            self._files = self._ticket.load_files()
+            with Unobserved():
+                self._states = {key: [it.before() for it in outputs] for key, outputs in self._files.outputs.items()}
+                self.accesses().name_files(self._files.named)
+        except Exception as error:
+            self._obstacle = f"the files of a task cannot be examined ({error!r})"
+
+    def accesses(self) -> Accesses:
+        if self._accesses is None:
+            flags, folders = self._ticket.flags, None
+            if flags & tickets.IS_KNOWN_WRITER:
+                # Where a writer that always runs has its files is not known.
+                folders = [it.folder_url for outputs in self._files.outputs.values() for it in outputs] or ["/"]
+            self._accesses = Accesses(self._stream.log_change, bool(flags & tickets.MAY_KEEP_STATE), folders)
+        return self._accesses
+
+    def finish(self, pieces: Sequence[Buffer]) -> None:
+        """Called if the task has succeeded. `pieces` is empty if the result has parts, which are never saved."""
+        seconds = time.perf_counter() - self._started
+        if observer.running.pop(self._thread, None) is None:
+            return
+        ticket, writer = self._ticket, self._stream.writer
+        if len(sys.modules) != _module_count:
+            _note_native_packages()
+        if (obstacle := self._find_obstacle()) and ticket.receipts:
+            writer.append(
+                Kind.VOLATILE, ticket.receipts[-records.RECEIPT.size :][: records.KEY_BYTES], obstacle.encode()
+            )
+        receipts = b"" if obstacle else ticket.receipts
+        if self._accesses is None:
+            writer.append_receipts(self._stream.state(), receipts)
+        else:
+            receipts = self._write_execution(self._accesses, receipts, seconds >= _SYNC_AFTER_SECONDS)
+        if receipts and pieces and ticket.priority != _NEVER:
+            if self._accesses is not None and self._accesses.has_changes:
+                ticket = ticket._replace(priority=max(ticket.priority, Priority.SHARED_DRAW))
+                seconds = max(seconds, _FLUSH_AFTER_SECONDS)
+            saving.saver.offer(ticket, self._call, pieces, seconds)
+        if (
+            seconds >= _FLUSH_AFTER_SECONDS
+            or not ticket.flags & tickets.IS_PREFIX
+            or ticket.priority == Priority.ALWAYS
+        ):
+            writer.flush()
+
+    def finish_unpicklable(self) -> None:
+        self._obstacle = "the result of a task cannot be pickled"
+        self.finish(())
+
+    def close(self) -> None:
+        """Records what a task has touched before it failed."""
+        if observer.running.pop(self._thread, None) is not None and self._accesses is not None:
+            self._write_execution(self._accesses, b"", False)
+            self._stream.writer.flush()
+
+    def _find_obstacle(self) -> str | None:
+        if task_context.client_threads and self._thread in task_context.client_threads:
+            return "a task uses a client, a queue, a variable or an event"
+        if zarr_writes.writing_threads and self._thread in zarr_writes.writing_threads and not self._files.outputs:
+            return zarr_writes.REASON
+        if observer.open_outputs or (self._accesses is not None and self._accesses.has_changes):
+            with Unobserved():
+                if path := observer.find_open_output(self._accesses.written_paths if self._accesses else ()):
+                    return f"{path} stays open for writing after its task"
+        return self._obstacle or (self._accesses and self._accesses.obstacle) or None
+
+    def _write_execution(self, accesses: Accesses, receipts: bytes, syncs: bool) -> bytes:
+        """Returns the receipts, or nothing if the outputs of a known writer cannot be verified."""
+        with Unobserved():
+            execution, kept = accesses.finish(syncs)
+            observer.memory.add(kept)
+            try:
+                execution.writes = {
+                    key.hex(): [it.after(state) for it, state in zip(outputs, self._states[key], strict=True)]
+                    for key, outputs in (self._files.outputs.items() if receipts else ())
+                }
+            except Exception:
+                receipts = b""
+        if any(None in writes for writes in execution.writes.values()):
+            receipts, execution.writes = b"", {}
+        execution.state = self._stream.state()
+        self._stream.writer.append(Kind.EXECUTION, accesses.id, execution.encode(receipts))
+        return receipts
+
+
+def _note_native_packages() -> None:
+    global _module_count
+    new = set(sys.modules.copy()) - _known_modules
+    _module_count = len(sys.modules)
+    _known_modules.update(new)
+    packages = set(libraries.find_unobserved_packages(new))
+    observer.memory.add((f"{stamps.UNSEEN}the files that {it} opens in native code", "") for it in packages)
+
+
+if not hooks.is_active:
+    hooks.note_earlier_imports()
+    hooks.install()
+zarr_writes.observe()

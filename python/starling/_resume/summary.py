@@ -1,0 +1,80 @@
+"""What a run has resumed, what it could not resume, and why."""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+import sys
+from collections.abc import Collection, Mapping
+from typing import Final, NamedTuple
+
+from starling._protocol.error_format import CONTROL_ESCAPES
+
+START_OVER: Final = "then run with --start-over (start_over=True)"
+_REASONS_MAX: Final = 20
+_NAMES_MAX: Final = 4
+
+
+class Difference(NamedTuple):
+    """A file or variable for whose sake a task runs again."""
+
+    name: str
+    is_output: bool = False
+
+
+@dataclasses.dataclass
+class Summary:
+    """The counts of one run. Only `Job` changes it."""
+
+    run: int = 1
+    tasks: int = 0
+    """The tasks that the program has asked for."""
+    resumed: int = 0
+    """Those among them that did not run, because their results or those of all their dependents were saved."""
+    changed_inputs: set[str] = dataclasses.field(default_factory=set)
+    changed_outputs: set[str] = dataclasses.field(default_factory=set)
+    """These include the missing ones."""
+    damaged: int = 0
+    """The files and saved results that could not be read."""
+    reasons: dict[str, int] = dataclasses.field(default_factory=dict)
+    """Why tasks could not be resumed, with their number, which is 0 if it is unknown."""
+
+    def add(self, reasons: Mapping[str, int] | None, counts: Mapping[str, int]) -> None:
+        fields = vars(self)
+        for name in counts:
+            fields[name] += counts[name]
+        for reason, count in reasons.items() if reasons else ():
+            if reason in self.reasons or len(self.reasons) < _REASONS_MAX:
+                self.reasons = {**self.reasons, reason: self.reasons.get(reason, 0) + count}
+
+    def lines(self) -> list[str]:
+        """Empty if there is nothing to say, as in most first runs."""
+        parts = [f"resumed {self.resumed:,} of {counted(self.tasks, 'task')}"]
+        for names, noun, verb in (
+            (self.changed_inputs.copy(), "input", "changed"),
+            (self.changed_outputs.copy(), "output", "changed or missing"),
+        ):
+            parts += [f"{counted(len(names), noun)} {verb}: {enumerate_files(names)}"] if names else []
+        parts += [f"{counted(self.damaged, 'part')} of the journal damaged"] * bool(self.damaged)
+        verb = "not resumed" if self.run > 1 else "cannot be resumed"
+        reasons = [
+            f"{verb}: {reason}" + (f" ({counted(count, 'task')})" if count else "")
+            for reason, count in self.reasons.items()
+        ]
+        return ["; ".join(parts)] * (self.run > 1) + reasons
+
+
+def counted(count: int, noun: str) -> str:
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
+def enumerate_files(files: Collection[str]) -> str:
+    """Paths below the working directory are relative."""
+    here = os.path.join(os.getcwd(), "")
+    names = sorted((name.removeprefix(here) for name in files), key=lambda name: (len(name), name))
+    more = len(names) - _NAMES_MAX
+    return ", ".join(names) if more <= 0 else f"{', '.join(names[: _NAMES_MAX - 1])} and {more + 1:,} more"
+
+
+def announce(text: str) -> None:
+    print(f"starling: {text.translate(CONTROL_ESCAPES)}", file=sys.stderr, flush=True)

@@ -1,0 +1,41 @@
+"""The notes that name the targets of known writers, for a run that does not make the same calls."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable
+from typing import Final
+
+from starling._core.session import _show_warning
+from starling._protocol.error_format import CONTROL_ESCAPES
+from starling._resume.journal import contents
+from starling._resume.journal.folder import Folder
+from starling._resume.summary import enumerate_files
+from starling._resume.undo.effects import Effects
+from starling.errors import ResumeError
+
+APPENDED: Final = b"the job has appended to "
+WRITTEN: Final = b"the job has written to "
+
+
+def encode(prefix: bytes, target: str) -> bytes:
+    return prefix + target.encode(errors="backslashreplace")
+
+
+def find(prefix: bytes, notes: Iterable[bytes]) -> list[str]:
+    return [note.removeprefix(prefix).decode(errors="replace") for note in notes if note.startswith(prefix)]
+
+
+def prepare_discarding(folder: Folder) -> None:
+    """Puts back the files that a killed run has set aside, and warns of the rows that starting over would repeat."""
+    # Starting over must also work for a journal that cannot be read.
+    with contextlib.suppress(ResumeError, OSError, ValueError):
+        job = contents.read_job(folder)
+        effects = Effects(folder, job, lambda *_: None)
+        effects.put_back()
+        appended = [path for path, file in effects.appended.items() if file.present]
+        effects.discard(None)
+        if names := find(APPENDED, job.notes.values()) + appended:
+            targets = enumerate_files(names)
+            text = f"the discarded job has appended to {targets}: unless its rows were removed, this run repeats them"
+            _show_warning(text.translate(CONTROL_ESCAPES))

@@ -1,0 +1,328 @@
+"""What a resumed run knows of the inputs and outputs of tasks, and what it makes of them."""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import os
+import random
+import signal
+import sqlite3
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import fsspec
+import pytest
+import resume_programs
+from resumed_runs import count_call
+
+from starling import Client, LocalCluster, ResumeError
+from starling._resume.journal import contents, records
+from starling._resume.journal.executions import Change, Operation
+from starling._resume.journal.folder import LocalFolder, open_folder
+from starling._resume.journal.writer import Destination, Writer
+from starling._resume.observing import stamps
+from starling._resume.undo.appends import Append, AppendedFile
+
+LARGE = stamps.SMALL_BYTES_MAX + 1
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[LocalCluster]:
+    with LocalCluster(n_workers=1, threads_per_worker=1, dashboard_address=None) as cluster:
+        yield cluster
+
+
+def counted(log: bytes, function: Callable[..., Any], *args: Any) -> Any:
+    count_call(log)
+    time.sleep(0.003)
+    return function(*args)
+
+
+@dataclasses.dataclass
+class Job:
+    """Tasks get their folder as bytes, so only observation can tell their files."""
+
+    cluster: LocalCluster
+    folder: Path
+
+    def run(self, function: Callable[..., Any], items: Any = (0,), finish: bool = False, **options: Any) -> Any:
+        """Returns the results, and the number of tasks that have run."""
+        (log := self.folder / "log").write_text("")
+        task = functools.partial(counted, os.fsencode(log), function, os.fsencode(self.folder))
+        with Client(self.cluster, resume=self.folder / "journal", **options) as client:
+            results = [client.submit(task, item).result() for item in items]
+            if finish:
+                client.finish_resume()
+        return results, log.stat().st_size
+
+
+@pytest.fixture
+def job(cluster: LocalCluster, tmp_path: Path) -> Job:
+    return Job(cluster, tmp_path)
+
+
+def by_value(source: str) -> Any:
+    """The function `f` of a script, which takes a folder and an item. `path` is the item's file."""
+    names: dict[str, Any] = {"__name__": "__main__"}
+    header, _, body = source.rpartition("def f():")
+    exec(f"import os\n{header}def f(folder, item):\n path = f'{{folder.decode()}}/{{item}}'\n {body.strip()}", names)
+    return names["f"]
+
+
+@pytest.mark.full_program
+@pytest.mark.linux_only
+@pytest.mark.parametrize("seed", range(8))
+def test_a_resumed_run_equals_an_unbroken_one(seed: int, tmp_path: Path) -> None:
+    resume_programs.check(seed, tmp_path)
+
+
+NATIVE_FILES = {
+    "h5py": ("with h5py.File(path, 'w') as file: file['v'] = V", "h5py.File(path)['v'][()]"),
+    "netCDF4": ("with netCDF4.Dataset(path, 'w') as file: file.v = V", "netCDF4._netCDF4.Dataset(path).v"),
+    "pyarrow.parquet": (
+        "pyarrow.parquet.write_table(pyarrow.table({'v': [V]}), path)",
+        "pyarrow.parquet.read_table(path)['v'][0].as_py()",
+    ),
+    "pyarrow.csv": (
+        "pyarrow.csv.write_csv(pyarrow.table({'v': [V]}), path)",
+        "pyarrow.csv.read_csv(path)['v'][0].as_py()",
+    ),
+    "pyarrow.fs": (
+        "with pyarrow.OSFile(path, 'wb') as file: file.write(bytes([V]))",
+        "pyarrow.fs.LocalFileSystem().open_input_file(path).read()[0]",
+    ),
+    "polars": ("polars.DataFrame({'v': [V]}).write_parquet(path)", "polars.scan_parquet(path).collect()['v'][0]"),
+}
+
+
+@pytest.mark.full_program
+@pytest.mark.parametrize("library", NATIVE_FILES)
+def test_files_that_native_code_opens_are_observed(job: Job, library: str) -> None:
+    write, read = (f"def f(): import {library}\n {it}" for it in NATIVE_FILES[library])
+    writer, reader = by_value(write.replace("V", "1")), by_value(read.replace("\n ", "\n return "))
+    assert [job.run(writer, [0, 1])[1] for _ in range(2)] == [2, 0]
+    (job.folder / "1").unlink()
+    assert job.run(writer, [0, 1], finish=True)[1] == 1
+    assert [job.run(reader, [0, 1]) for _ in range(2)] == [([1, 1], 2), ([1, 1], 0)]
+    by_value(write.replace("V", "2"))(os.fsencode(job.folder), 0)
+    assert job.run(reader, [0, 1]) == ([2, 1], 1)
+
+
+@pytest.mark.parametrize("cache", ["CACHE", "vars(os.path).setdefault('cache', {})"])
+def test_a_file_that_an_earlier_task_has_cached_is_an_input(job: Job, cache: str) -> None:
+    function = by_value(f"CACHE = {{}}\ndef f(): {cache}[item] = open(path).read(); return len({cache}[item])")
+    for item in "01":
+        (job.folder / item).write_text("a")
+    assert [job.run(function, [0, 1])[1] for _ in range(2)] == [2, 0]
+    (job.folder / "0").write_text("ab")
+    assert job.run(function, [0, 1]) == ([2, 1], 2)
+
+
+def test_a_variable_is_compared_with_that_of_the_workers(job: Job, capsys: pytest.CaptureFixture[str]) -> None:
+    function = by_value("def f(): return os.getenv('RESUMED_GAIN')")
+    assert [job.run(function) for _ in range(2)] == [([None], 1), ([None], 0)]
+    with Client(job.cluster) as client:
+        client.run(lambda: os.environ.update(RESUMED_GAIN="2"))
+    assert [job.run(function) for _ in range(2)] == [(["2"], 1), (["2"], 0)]
+    assert "1 input changed: the variable RESUMED_GAIN" in capsys.readouterr().err
+
+
+def test_the_notice_names_the_functions_that_go_unseen(job: Job, capsys: pytest.CaptureFixture[str]) -> None:
+    def program(client: Client) -> None:
+        client.submit(by_value("def f(): os.system('true')"), b"", 0).result()
+
+    for _ in range(2):
+        with Client(job.cluster, resume=job.folder / "journal") as client:
+            program(client)
+    messages = capsys.readouterr().err
+    assert "what `f` does through a subprocess" in messages
+    assert "resumed 1 of 1 task" in messages
+
+
+def test_a_database_that_a_task_only_reads_is_an_input(job: Job) -> None:
+    function = by_value("import sqlite3\ndef f(): return sqlite3.connect(path).execute('PRAGMA user_version').fetchone()")
+    for version in (1, 2):
+        sqlite3.connect(job.folder / "0").execute(f"PRAGMA user_version = {version}").connection.close()
+        assert [job.run(function) for _ in range(2)] == [([(version,)], 1), ([(version,)], 0)]
+
+
+def test_a_lost_record_of_a_task_invalidates_its_dependents(job: Job) -> None:
+    def program(client: Client) -> Any:
+        large = client.submit(by_value("def f(): return open(path).read() * 10**7"), os.fsencode(job.folder), 0)
+        return client.submit(lambda text: time.sleep(0.003) or text[0], large).result()
+
+    for text in "ab":
+        (job.folder / "0").write_text(text)
+        with Client(job.cluster, resume=job.folder / "journal") as client:
+            assert program(client) == text
+        for index in job.folder.glob("journal/*/*.index"):
+            seed, (found, _) = records.checksum_seed(index.name), records.decode(index.name, index.read_bytes())
+            kept = (records.encode(seed, *it) for it in found if it[0] != records.Kind.EXECUTION)
+            index.write_bytes(b"".join([records.header(), *kept]))
+
+
+def test_a_file_that_stays_open_makes_its_writers_run_again(job: Job) -> None:
+    function = by_value("def f(): vars(os).setdefault('kept', open(path, 'w')).write('row')")
+    try:
+        assert [job.run(function, [0, 1])[1] for _ in range(2)] == [2, 2]
+    finally:
+        with Client(job.cluster) as client:
+            client.run(lambda: vars(os).pop("kept", None) and None)
+
+
+def test_a_large_input_that_the_job_overwrites_is_never_changed_twice(job: Job) -> None:
+    source = "def f(): data = open(path).read(); open(path, 'w').write(data + '.'); assert item < 2"
+    for item in "012":
+        (job.folder / item).write_text(" " * LARGE)
+    assert [job.run(by_value(source), [0, 1])[1] for _ in range(2)] == [2, 0]
+    with pytest.raises(AssertionError):
+        job.run(by_value(source), [0, 1, 2])
+    with pytest.raises(ResumeError, match=r"writes over its own input .*/2, which"):
+        job.run(by_value(source), [0, 1, 2])
+    assert [(job.folder / item).stat().st_size for item in "012"] == [LARGE + 1] * 3
+
+
+def test_a_script_that_skips_finished_outputs_keeps_them(job: Job) -> None:
+    function = by_value("def f(): open(path, 'w').write('half'); assert item < 2")
+    with pytest.raises(AssertionError):
+        job.run(function, [0, 1, 2])
+    with pytest.raises(ResumeError, match=r"an earlier run has written .*/2, and this run has not"):
+        job.run(function, [], finish=True)
+    assert sorted(it.name for it in job.folder.glob("?")) == ["0", "1", "2"]
+    (job.folder / "2").unlink()
+    with pytest.warns(RuntimeWarning, match=r"only an earlier run has written .*/0, .*/1: remove"):
+        job.run(function, [], finish=True)
+    assert sorted(it.name for it in job.folder.glob("?")) == ["0", "1"]
+
+
+def test_threads_are_observed(tmp_path: Path) -> None:
+    with LocalCluster(n_workers=1, processes=False, dashboard_address=None) as cluster:
+        job, function = Job(cluster, tmp_path), by_value("def f(): return open(path).read()")
+        for text in "ab":
+            (tmp_path / "0").write_text(text)
+            assert [job.run(function) for _ in range(2)] == [([text], 1), ([text], 0)]
+
+
+def test_cut_appends_leave_exactly_the_other_bytes(tmp_path: Path) -> None:
+    generator, path = random.Random(0), tmp_path / "rows"
+    for _ in range(300):
+        text, others, appends = b"header\n", b"header\n", []
+        for _ in range(generator.randrange(1, 6)):
+            # These tasks see the same size, and then write in any order.
+            rows = [b"%d\n" % generator.choice([1, 11, 2]) for _ in range(generator.randint(1, 3))]
+            changes = [Change(Operation.APPEND, str(path), f"{len(text)}:0", 0, row) for row in rows]
+            appends += [Append(1, generator.randbytes(16), change) for change in changes]
+            foreign = generator.choice([b"", b"", b"21\n"])
+            text, others = text + b"".join(generator.sample(rows, len(rows))) + foreign, others + foreign
+        path.write_bytes(text)
+        file = AppendedFile(str(path), appends, lambda *_: None)
+        file.cut({it.execution for it in appends})
+        assert path.read_bytes() == others
+        file.put_back()
+        assert path.read_bytes() == text
+
+
+SCRIPT = """
+import os, sys, time
+from pathlib import Path
+from starling import Client
+
+def plot(day):
+    time.sleep(0.003)
+    Path(f"{day}.png").write_text("plot")
+
+if __name__ == "__main__":
+    client = Client(n_workers=1, threads_per_worker=1, dashboard_address=None)
+    done = Path("done").read_text().split() if "progress" in sys.argv and os.path.exists("done") else []
+    for day in set(sys.argv[2]) - set(done):
+        client.submit(plot, day).result()
+        with open("done", "a") as file:
+            print(day, file=file)
+    print(sorted(it.stem for it in Path().glob("*.png")), flush=True)
+    time.sleep(60 * ("waits" in sys.argv))
+    sys.exit(int(sys.argv[1]))
+"""
+
+
+def start(folder: Path, *arguments: str) -> subprocess.Popen[str]:
+    for name in ("job.py", "other.py"):
+        (folder / name).write_text(SCRIPT)
+    command = [sys.executable, "-m", "starling", "--resume", "journal", *arguments]
+    environment = {**os.environ, "PYTHONPATH": str(resume_programs.PACKAGE)}
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    restore_sigint = functools.partial(signal.signal, signal.SIGINT, signal.default_int_handler)
+    return subprocess.Popen(command, cwd=folder, env=environment, text=True, preexec_fn=restore_sigint, **pipes)
+
+
+def launch(folder: Path, *arguments: str) -> tuple[str, str]:
+    return start(folder, *arguments).communicate(timeout=100)
+
+
+@pytest.mark.full_program
+def test_ctrl_c_says_how_to_go_on_and_another_program_is_refused(tmp_path: Path) -> None:
+    process = start(tmp_path, "job.py", "0", "ab", "waits")
+    process.stdout.readline()
+    process.send_signal(signal.SIGINT)
+    (line,) = process.communicate(timeout=100)[1].splitlines()
+    assert (process.returncode, line.endswith("run the same command again to go on")) == (130, True)
+    assert "an unfinished job of job.py, and not of other.py" in launch(tmp_path, "other.py", "0", "c")[1]
+    result, messages = launch(tmp_path, "job.py", "0", "b")
+    assert (result, "what only an earlier run has written to a.png was moved to" in messages) == ("['b']\n", True)
+    assert [it.name for it in tmp_path.rglob("a.png")] == ["a.png"]
+
+
+@pytest.mark.full_program
+def test_a_script_that_records_its_progress_keeps_the_files_of_finished_tasks(tmp_path: Path) -> None:
+    launch(tmp_path, "job.py", "1", "ab", "progress")
+    result, messages = launch(tmp_path, "job.py", "1", "abc", "progress")
+    assert (result, "so the files of finished tasks stay in place" in messages) == ("['a', 'b', 'c']\n", True)
+
+
+def test_a_journal_of_format_1_is_used_after_a_warning(job: Job) -> None:
+    function = eval("lambda folder, item: item", {"__name__": "__main__"})
+    job.run(function, [1, 2])
+    for file in job.folder.glob("journal/*/1*"):
+        seed, (found, _) = records.checksum_seed(file.name), records.decode(file.name, file.read_bytes())
+        kept = (records.encode(seed, *it) for it in found if it[0] <= records.Kind.MANIFEST)
+        file.write_bytes(b"".join([records.header(1), *kept]))
+    with pytest.warns(RuntimeWarning, match="a release that did not observe what tasks read"):
+        assert job.run(function, [1, 2]) == ([1, 2], 0)
+
+
+def test_a_folder_of_a_group_without_other_users_is_accepted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    import grp
+
+    tmp_path.chmod(0o2770)
+    for members in ([], ["nobody"]):
+        monkeypatch.setattr(grp, "getgrgid", lambda it, members=members: grp.struct_group(("users", "", it, members)))
+        monkeypatch.setattr("pwd.getpwall", lambda: [__import__("pwd").getpwuid(os.geteuid())])
+        if members:
+            with pytest.raises(ResumeError, match="STARLING_TRUST_JOURNAL=1"):
+                LocalFolder(str(tmp_path)).create()
+            monkeypatch.setenv("STARLING_TRUST_JOURNAL", "1")
+        LocalFolder(str(tmp_path)).create()
+
+
+@pytest.mark.parametrize("is_local", [True, False])
+def test_records_outlast_an_outage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_local: bool) -> None:
+    def fail(*_: Any, **__: Any) -> None:
+        raise OSError(5, "unavailable")
+
+    folder, failures = open_folder(tmp_path if is_local else f"memory:/{tmp_path}"), []
+    manifest = records.encode(records.checksum_seed("1.manifest"), records.Kind.MANIFEST, records.NO_KEY, b"{}")
+    folder.write("1.manifest", records.header() + manifest)
+    writer = Writer(Destination(folder.location, 1, None), failures.append)
+    for number in range(3):
+        with monkeypatch.context() as patch:
+            if number == 1:
+                patch.setattr(*((os, "pwrite") if is_local else (fsspec.get_filesystem_class("memory"), "pipe_file")), fail)
+            writer.append(records.Kind.NOTE, bytes([number]) * 16, b"note")
+            assert writer.sync() == (number != 1)
+    writer.end_segment()
+    saved = contents.read_job(folder)
+    assert (len(saved.notes), saved.damaged_files, failures) == (3, set(), [])
