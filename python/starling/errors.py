@@ -46,7 +46,8 @@ class TaskError(StarlingError):
 
 
 class ResumeError(StarlingError):
-    """A journal cannot be used: another run has it, other users can write to it, or its environment was another."""
+    """A journal cannot be used: another run or program has it, other users can write to it, or its environment was
+    another. Also raised if a resumed run cannot leave the files of an unbroken one."""
 
 
 class VersionMismatch(StarlingError):

@@ -454,6 +454,8 @@ PATCHES: Final[dict[str, Patch]] = {
         "has no lock in Dask's expressions before Python 3.12, so that a thread can submit what another waits for",
         applied_by="property_locks",
     ),
+    "source_recorder": Patch("sys:meta_path", "records the user's modules as they are imported", applied_by="_code"),
+    "observer": Patch("builtins:open", "reports the files that a job with a journal touches", applied_by="_resume"),
     "import_finder": Patch("sys:meta_path", "applies patches when a package is imported", applied_by="import_hooks"),
     "stand_in": Patch(
         "sys:modules",
