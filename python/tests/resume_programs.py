@@ -51,6 +51,9 @@ WRITERS = {
     "new folder": "os.makedirs(f'plots/{item}'); Path(f'plots/{item}/plot').write_text(value * 20_000)",
     "row": "with open(RESULTS, 'a') as file: print(item, value, file=file)",
     "counter": "(path := Path('counts', str(item))).write_text(str(int(path.read_text()) + 1))",
+    "shared file": "Path('status').write_text(str(item)); Path('status').write_text('busy')",
+    "temporary file": "with tempfile.TemporaryDirectory(dir='.') as folder: Path(folder, 'part').write_text(value)",
+    "link": "os.symlink('../extra', f'counts/{item}.link')",
     "moved input": "os.makedirs('done', exist_ok=True); os.rename(f'in/{item}.txt', f'done/{item}.txt')",
     "removed input": "os.remove(f'in/{item}.txt')",
 }
@@ -68,7 +71,7 @@ SUBMISSIONS = (
     "dask.delayed(list)([dask.delayed(process, pure=True)(it) for it in items]).compute()",
 )
 SCRIPT = """\
-import functools, glob, importlib.util, logging, os, posix, shutil, time
+import functools, glob, importlib.util, logging, os, posix, shutil, tempfile, time
 from pathlib import Path
 import dask, model
 from starling import Client
@@ -149,7 +152,8 @@ class Case:
         # A consumed input cannot be edited.
         edits = [it for it in readers if it != "built path" or set(writers).isdisjoint(CONSUMERS)]
         edit = generator.choice([None, None, *edits, *edits, *(it for it in EDITS if it not in READERS)])
-        threads = generator.randint(1, 2)
+        # Tasks that overwrite a file at once cannot tell whose version it has.
+        threads = 1 if "shared file" in writers else generator.randint(1, 2)
         script = SCRIPT.format(
             readers=", ".join(f"({READERS[it]})" for it in readers),
             writers="\n    ".join(WRITERS[it] for it in writers),

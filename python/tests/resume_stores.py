@@ -218,7 +218,11 @@ def test_reads_through_other_stores_continue_until_their_data_changes(runs: Runs
 
     def program() -> float:
         is_icechunk = kind == "icechunk"
-        source = repository.readonly_session("main").store if is_icechunk else zarr.storage.ObjectStore(files, read_only=True)
+        source = (
+            repository.readonly_session("main").store
+            if is_icechunk
+            else zarr.storage.ObjectStore(files, read_only=True)
+        )
         array = da.from_zarr(zarr.open_array(source, path="v", mode="r"))
         return array.map_blocks(runs.work, meta=np.ones(0)).sum().compute()
 

@@ -96,7 +96,8 @@ NATIVE_FILES = {
         "with pyarrow.OSFile(path, 'wb') as file: file.write(bytes([V]))",
         "pyarrow.fs.LocalFileSystem().open_input_file(path).read()[0]",
     ),
-    "polars": ("polars.DataFrame({'v': [V]}).write_parquet(path)", "polars.scan_parquet(path).collect()['v'][0]"),
+    "xarray": ("xarray.Dataset({'v': V}).to_netcdf(path)", "xarray.load_dataset(path).v.item()"),
+    "polars": ("polars.LazyFrame({'v': [V]}).sink_parquet(path)", "polars.scan_parquet(path).collect()['v'][0]"),
 }
 
 
@@ -145,7 +146,9 @@ def test_the_notice_names_the_functions_that_go_unseen(job: Job, capsys: pytest.
 
 
 def test_a_database_that_a_task_only_reads_is_an_input(job: Job) -> None:
-    function = by_value("import sqlite3\ndef f(): return sqlite3.connect(path).execute('PRAGMA user_version').fetchone()")
+    function = by_value(
+        "import sqlite3\ndef f(): return sqlite3.connect(path).execute('PRAGMA user_version').fetchone()"
+    )
     for version in (1, 2):
         sqlite3.connect(job.folder / "0").execute(f"PRAGMA user_version = {version}").connection.close()
         assert [job.run(function) for _ in range(2)] == [([(version,)], 1), ([(version,)], 0)]
@@ -200,6 +203,32 @@ def test_a_script_that_skips_finished_outputs_keeps_them(job: Job) -> None:
     assert sorted(it.name for it in job.folder.glob("?")) == ["0", "1"]
 
 
+def test_observed_files_are_still_flushed_when_they_are_dropped(job: Job) -> None:
+    function = by_value(
+        """import threading
+def f(): kept = open(path, 'a'); kept.write('a'); open(path, 'ab', 0).write(b'b')
+ thread = threading.Thread(target=os.path.exists, args=[path]); thread.start(); thread.join()"""
+    )
+    job.run(function)
+    assert (job.folder / "0").read_text() == "ba"
+
+
+def test_a_small_intermediate_file_that_a_later_task_has_removed_is_restored(job: Job) -> None:
+    function = by_value("def f(): open(path[:-1], 'w').write('x') if item[1] == 'w' else os.remove(path[:-1])")
+    assert [job.run(function, ["aw", "ar", "bw"])[1] for _ in range(2)] == [3, 0]
+    assert [it.name for it in job.folder.glob("?")] == ["b"]
+
+
+def test_rows_that_have_moved_are_not_appended_again(job: Job) -> None:
+    function = by_value("def f(): print(item, file=open(folder + b'/rows', 'a'))")
+    (rows := job.folder / "rows").write_text("n\n")
+    job.run(function, [1, 2])
+    rows.write_text("number\n1\n2\n")
+    with pytest.raises(ResumeError, match="rows, whose rows have moved"):
+        job.run(function, [1, 2])
+    assert rows.read_text() == "number\n1\n2\n"
+
+
 def test_threads_are_observed(tmp_path: Path) -> None:
     with LocalCluster(n_workers=1, processes=False, dashboard_address=None) as cluster:
         job, function = Job(cluster, tmp_path), by_value("def f(): return open(path).read()")
@@ -239,12 +268,13 @@ def plot(day):
 if __name__ == "__main__":
     client = Client(n_workers=1, threads_per_worker=1, dashboard_address=None)
     done = Path("done").read_text().split() if "progress" in sys.argv and os.path.exists("done") else []
+    done += os.environ.get("DONE", "")
     for day in set(sys.argv[2]) - set(done):
         client.submit(plot, day).result()
         with open("done", "a") as file:
             print(day, file=file)
     print(sorted(it.stem for it in Path().glob("*.png")), flush=True)
-    time.sleep(60 * ("waits" in sys.argv))
+    time.sleep(60 * ("waits" in sys.argv and "DONE" not in os.environ))
     sys.exit(int(sys.argv[1]))
 """
 
@@ -281,6 +311,18 @@ def test_a_script_that_records_its_progress_keeps_the_files_of_finished_tasks(tm
     launch(tmp_path, "job.py", "1", "ab", "progress")
     result, messages = launch(tmp_path, "job.py", "1", "abc", "progress")
     assert (result, "so the files of finished tasks stay in place" in messages) == ("['a', 'b', 'c']\n", True)
+
+
+@pytest.mark.full_program
+def test_outputs_that_an_unchanged_script_omits_come_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    process = start(tmp_path, "job.py", "0", "ab", "waits")
+    process.stdout.readline()
+    process.send_signal(signal.SIGINT)
+    process.communicate(timeout=100)
+    # This stands for progress that the script keeps in a database.
+    monkeypatch.setenv("DONE", "a")
+    assert "this run lacked their part of a.png" in launch(tmp_path, "job.py", "0", "ab", "waits")[1]
+    assert launch(tmp_path, "job.py", "0", "ab", "waits")[0] == "['a', 'b']\n"
 
 
 def test_a_journal_of_format_1_is_used_after_a_warning(job: Job) -> None:
@@ -320,7 +362,9 @@ def test_records_outlast_an_outage(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     for number in range(3):
         with monkeypatch.context() as patch:
             if number == 1:
-                patch.setattr(*((os, "pwrite") if is_local else (fsspec.get_filesystem_class("memory"), "pipe_file")), fail)
+                patch.setattr(
+                    *((os, "pwrite") if is_local else (fsspec.get_filesystem_class("memory"), "pipe_file")), fail
+                )
             writer.append(records.Kind.NOTE, bytes([number]) * 16, b"note")
             assert writer.sync() == (number != 1)
     writer.end_segment()

@@ -5,8 +5,9 @@ A slot is a process or thread that runs one task at a time for a worker.
 
 from __future__ import annotations
 
+import contextlib
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from starling._core import thread_context
@@ -35,6 +36,17 @@ def note_client_use() -> None:
     """Adds the task on this thread, if any, to `client_threads`."""
     if (thread := threading.get_ident()) in functions_by_thread:
         client_threads.add(thread)
+
+
+@contextlib.contextmanager
+def ignoring_client_use() -> Iterator[None]:
+    """For code that only asks whether there is a client."""
+    has_used = (thread := threading.get_ident()) in client_threads
+    try:
+        yield
+    finally:
+        if not has_used:
+            client_threads.discard(thread)
 
 
 def is_waiting_for_tasks() -> bool:

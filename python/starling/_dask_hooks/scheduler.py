@@ -27,8 +27,10 @@ def client_of(schedule: Any) -> Client | None:
 
 def computes_on_cluster(scheduler: Any = None, collection: Any = None) -> bool:
     """True if Dask would compute on a cluster of Starling, given this argument `scheduler`."""
-    base = sys.modules.get("dask.base")
-    return base is not None and is_starling(base.get_scheduler(scheduler=scheduler, collections=[collection]))
+    if (base := sys.modules.get("dask.base")) is None:
+        return False
+    with task_context.ignoring_client_use():
+        return is_starling(base.get_scheduler(scheduler=scheduler, collections=[collection]))
 
 
 def find_resumable_client() -> Client | None:

@@ -112,6 +112,16 @@ class Hits:
             known[state] = changed
         return changed
 
+    def find_created_files(self, session: Session) -> set[str]:
+        """The files that a task has created by appending, and will create again. In a graph, that task need not be
+        judged before the others that test for the file, as they do to write one header."""
+        effects, found = self._job.effects, set()
+        for path, file in () if self._job.has_changes() else effects.appended.items():
+            creator = self._contents.executions.get(file.creator or NO_KEY)
+            if creator is not None and creator.is_reusable and not effects.is_claimed(creator):
+                found.update([path] * (self._find_changed(session, creator.inputs.items()) is None))
+        return found
+
     def has_changed_input(self, session: Session | None = None) -> bool:
         """True if a file that the job has not written has changed, or with a session, a variable."""
         effects = self._job.effects

@@ -35,7 +35,7 @@ from starling._resume.observing.script import ScriptMemory
 from starling._resume.program import Program
 from starling._resume.summary import Difference, Summary, announce, counted
 from starling._resume.undo.effects import Effects
-from starling._resume.undo.policy import SCRIPT_MEMORY_NOTE, UndoPolicy
+from starling._resume.undo.policy import UndoPolicy
 from starling.errors import ResumeError, StarlingError
 
 if TYPE_CHECKING:
@@ -86,7 +86,9 @@ class Job:
         self.may_keep_state = False
         """True once this run has submitted code of the user that can keep what it reads for later tasks."""
         self.is_edited = False
-        """True if the program differs from that of an earlier run, or one of its tasks does."""
+        """True if the program's text or arguments differ from those of an earlier run."""
+        self.has_other_tasks = False
+        """True if a task differs from that of the previous run, as it also does if the script omits finished ones."""
         self.has_lost_notes = self._has_reported_outage = self._has_manifest = False
         self._program = options.program or Program.of_this_process()
         self.is_open, self.is_saving, self.has_old_workers, self.has_client = True, True, False, False
@@ -156,7 +158,7 @@ class Job:
         except OSError as error:
             self.effects.put_back()
             raise ResumeError(f"what an earlier run has written cannot be undone ({error}): {_REPAIR}") from error
-        self._script = ScriptMemory(lambda text: self.write_note(SCRIPT_MEMORY_NOTE, os.fsencode(text)))
+        self._script = ScriptMemory(self._undo.note_script_memory, lambda: self.summary.tasks > 0)
         hooks.install()
         observer.scripts.append(self._script)
 
@@ -209,8 +211,8 @@ class Job:
             with self.lock:
                 self._check(self._manifest.add_imported_modules())
                 self._save_manifest()
-        if self.effects.lost_inputs:
-            self._undo.check_lost_inputs()
+        if not self._undo.has_checked_files:
+            self._undo.check_files()
 
     def note_run(self) -> None:
         """Called when the program runs a function on the workers."""
@@ -329,7 +331,7 @@ class Job:
 
     def report_difference(self, label: str) -> None:
         """Names the first task that is not the same as in the previous run."""
-        self.is_edited = True
+        self.has_other_tasks = True
         if not any(reason.startswith("the first task") for reason in self.summary.reasons):
             causes = "its code or arguments have changed, or contain the time or an unseeded random number"
             self.count({f"the first task that differs from the previous run is `{label}`: {causes}": 0})

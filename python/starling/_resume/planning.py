@@ -70,9 +70,10 @@ class ResumePlan:
         self._apply_annotations()
         with job.lock:
             try:
+                job.effects.expected = job.hits.find_created_files(self._session)
                 self._assign(self._tasks, {})
             finally:
-                job.effects.planned.clear()
+                job.effects.planned, job.effects.expected = {}, set()
         self._resume(describer.samples)
         self._choose_priorities()
         self._writers = {
@@ -196,7 +197,7 @@ class ResumePlan:
             needed, lost_hits = self._load_hits()
             running = [key for key in running if key in needed]
             reasons.update({_REDRAWN: lost_hits} if lost_hits else {})
-            job.is_edited |= lost_hits > 0
+            job.has_other_tasks |= lost_hits > 0
             self._redo_effects(needed)
         self._unticketed = {key: self._tasks[key][1] for key in (needed if job.is_resuming else self._tasks)}
         if job.files is not None:
@@ -215,7 +216,8 @@ class ResumePlan:
     def _redo_effects(self, running: set[Key]) -> None:
         effects = {key: it.effects for key, it in self._places.items() if it.effects is not None}
         repeated = {it for key, it in effects.items() if key in running}
-        self._job.redo([it for it in dict.fromkeys(effects.values()) if it not in repeated])
+        skipped = set(effects.values()) - repeated
+        self._job.redo(sorted(skipped, key=lambda it: it.changes[0].time if it.changes else 0))
 
     def _differs(self, key: Key) -> bool:
         """True if the task's function or arguments are not those of its counterpart in the previous run."""

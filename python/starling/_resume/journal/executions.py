@@ -19,6 +19,8 @@ class Operation(str, enum.Enum):
     """The same for a file that the task has read."""
     UPDATE = "update"
     """Opens a file for reading and writing."""
+    TEMPORARY = "temporary"
+    """Creates a file or folder of `tempfile`."""
     APPEND = "append"
     MOVE = "move"
     """Renames something that the task has not created."""

@@ -37,7 +37,7 @@ class Accesses:
         self._kept: set[str] = set()
         # The stamp of each written path before the task's first change.
         self._written: dict[str, str] = {}
-        self._created_folders: set[str] = set()
+        self._temporary: set[str] = set()
         self._moved: list[str] = []
         # Whether all bytes that the task has appended to each file are in the journal.
         self._appended: dict[str, bool] = {}
@@ -64,9 +64,10 @@ class Accesses:
         return self._writer_folders is not None and caller.function is None
 
     def _is_own(self, path: str) -> bool:
-        if self._written.get(path) == MISSING:
-            return True
-        return bool(self._created_folders) and not self._created_folders.isdisjoint(_ancestors([path]))
+        return self._written.get(path) == MISSING or self._is_temporary(path)
+
+    def _is_temporary(self, path: str) -> bool:
+        return bool(self._temporary) and not self._temporary.isdisjoint((path, *_ancestors([path])))
 
     def read(self, caller: Caller, key: str, stamp: str | None = None) -> None:
         kind, name = stamps.split(key)
@@ -95,11 +96,13 @@ class Accesses:
             return
         if len(self._written) >= _ENTRIES_MAX:
             return self.refuse(caller, f"writes more than {_ENTRIES_MAX:,} files")
-        if operation is Operation.UPDATE:
+        if self._is_temporary(path):
+            operation = Operation.TEMPORARY
+        elif operation is Operation.UPDATE:
             self.read(caller, stamps.CONTENTS + path)
         elif stamps.CONTENTS + path in self._inputs:
             operation = Operation.REWRITE
-        before = MISSING if self._is_own(path) else stamps.of_file(path)
+        before = MISSING if self._is_own(path) else stamps.of_output(path)
         if stamps.size_in(before) < 0 and before not in (MISSING, FOLDER):
             return
         change = Change(operation, path, before, time.time())
@@ -118,12 +121,12 @@ class Accesses:
         elif stamps.status(os.path.dirname(path)) == FOLDER:
             self.write(caller, path)
 
-    def make_temporary_folder(self, caller: Caller, path: str) -> None:
-        """No other task knows this folder, so all that appears in it is this task's."""
-        self._created_folders.add(path)
+    def make_temporary(self, caller: Caller, path: str) -> None:
+        """No other task knows this file or folder, so all that appears in it is this task's."""
+        self._temporary.add(path)
 
     def move(self, caller: Caller, source: str, destination: str) -> None:
-        if self._is_known_writer(caller) or (before := stamps.of_file(source)) == MISSING:
+        if self._is_known_writer(caller) or (before := stamps.of_output(source)) == MISSING:
             return
         below = [os.path.join(it, name) for it, folders, files in os.walk(source) for name in (*folders, *files)]
         if all(map(self._is_own, (source, *below))):
@@ -175,7 +178,7 @@ class Accesses:
 
     def finish(self, syncs: bool) -> tuple[Execution, list[tuple[str, str]]]:
         """Returns the record, and the inputs that the process may have kept."""
-        outputs = {path: stamps.of_file(path) for path in (*self._written, *self._moved)}
+        outputs = {path: stamps.of_output(path) for path in (*self._written, *self._moved)}
         for path, before in self._written.items():
             if outputs[path] == before != FOLDER:
                 del outputs[path]

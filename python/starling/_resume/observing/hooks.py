@@ -11,7 +11,6 @@ import pathlib
 import re
 import sys
 import types
-import weakref
 from collections.abc import Callable
 from typing import Any, Final, cast
 
@@ -54,6 +53,8 @@ def install_in_worker() -> None:
 
 def _install() -> None:
     sys.addaudithook(_audit)
+    # The script may hold the original, which is pickled by this name.
+    io.open.__module__ = "_io"
     builtins.open = io.open = _Open(io.open)
     for name in ("stat", "lstat", "access"):
         original = getattr(os, name)
@@ -112,6 +113,14 @@ def _list(frame: types.FrameType, name: Any) -> None:
         observer.report(frame, "read", stamps.LISTING + path)
 
 
+def _scan(frame: types.FrameType, name: Any) -> None:
+    """The user's own code may ask the entries for their status."""
+    _list(frame, name)
+    if frame.f_back and origin_of(frame.f_back.f_code.co_filename) is Origin.USER and (path := resolve(name or ".")):
+        for entry in os.listdir(path):
+            observer.report(frame, "read", stamps.STATUS + os.path.join(path, entry))
+
+
 def _change(action: str, frame: types.FrameType, name: Any, folder: int | None = None, *details: Any) -> None:
     if (path := resolve(name, folder)) is not None:
         observer.report(frame, action, path, *details)
@@ -157,7 +166,7 @@ def _start_process(frame: types.FrameType, *_: Any) -> None:
 _HANDLERS: Final[dict[str, Callable[..., None]]] = {
     "open": _open,
     "os.listdir": _list,
-    "os.scandir": _list,
+    "os.scandir": _scan,
     "os.mkdir": lambda frame, name, _, folder: _change("make_folder", frame, name, folder),
     "os.remove": functools.partial(_change, "remove"),
     "os.rmdir": functools.partial(_change, "remove"),
@@ -165,7 +174,7 @@ _HANDLERS: Final[dict[str, Callable[..., None]]] = {
     "os.symlink": lambda frame, _, name, folder: _change("write", frame, name, folder),
     "os.truncate": lambda frame, name, _: _change("write", frame, name, None, Operation.UPDATE),
     "os.rename": _rename,
-    "tempfile.mkdtemp": functools.partial(_change, "make_temporary_folder"),
+    **dict.fromkeys(("tempfile.mkdtemp", "tempfile.mkstemp"), functools.partial(_change, "make_temporary")),
     "exec": _run_code,
     "import": lambda frame, _, path, *__: _load_library(frame, path),
     "ctypes.dlopen": _load_library,
@@ -224,12 +233,13 @@ def _observe_appends(frame: types.FrameType, file: Any) -> None:
     raw = getattr(buffer := getattr(file, "buffer", file), "raw", buffer)
     if isinstance(raw.name, int) or (path := resolve(raw.name)) is None:
         return
-    reference = weakref.ref(raw)
+    # The raw file must not refer to itself, or dropping a buffered file would neither flush nor close it at once.
+    write_raw = raw.write if raw is file else functools.partial(os.write, raw.fileno())
 
     def write(data: Any) -> Any:
         if not this_thread.is_busy:
             observing(report_path, "append", path, bytes(data))
-        return io.FileIO.write(reference(), data)  # type: ignore[arg-type]
+        return write_raw(data)
 
     raw.write = write
     report_path(frame, "append", path, None)

@@ -47,6 +47,7 @@ _FUNCTIONS: Final[dict[str, dict[str, _Opens]]] = {
     "netCDF4": {"Dataset.__init__": _Opens("filename", 1, has_mode=True), "MFDataset.__init__": _reads("files", 1)},
     "polars": {
         **{f"{verb}_{kind}": _reads("source") for verb in ("read", "scan") for kind in ("csv", "ipc", "parquet")},
+        **{f"LazyFrame.sink_{kind}": _writes("path", 1) for kind in ("csv", "ipc", "ndjson", "parquet")},
         **dict.fromkeys(("read_avro", "read_json", "read_ndjson", "scan_ndjson"), _reads("source")),
         **{f"DataFrame.write_{it}": _writes("file", 1) for it in ("avro", "csv", "ipc", "json", "ndjson", "parquet")},
     },

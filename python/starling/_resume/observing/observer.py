@@ -102,6 +102,8 @@ open_outputs: Final[set[str]] = set()
 is_worker_process = False
 """Set before a worker process has its slot."""
 _cache_folder: Final = os.path.join(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "")
+_has_cache_folder: Final = "cache" in _cache_folder.split("/")[-2].lower()
+"""False if the variable names a folder that also has other things, such as the user's scratch space."""
 
 
 def is_in_worker_process() -> bool:
@@ -110,11 +112,11 @@ def is_in_worker_process() -> bool:
 
 
 def is_ignored(path: str) -> bool:
-    """True for the files of the system and of installed packages, and for the caches of libraries."""
+    """True for the files of the system and of installed packages."""
     path += "/"
     if path.startswith(_SYSTEM_FOLDERS):
         return not path.startswith("/dev/shm/")
-    return path.startswith(_cache_folder) or any(folder in path for folder in _PACKAGE_FOLDERS)
+    return any(folder in path for folder in _PACKAGE_FOLDERS)
 
 
 def find_open_output(written: Iterable[str]) -> str | None:
@@ -159,6 +161,8 @@ def _report_from_helper_thread(
 ) -> None:
     """Such a thread, as Zarr's, works for one of the running tasks. In a client, it may also be the script's."""
     tasks, frames = list(running.items()), sys._current_frames()
+    # This frame would refer to itself, and so keep the tasks' variables and their open files.
+    del frames[threading.get_ident()]
     for thread, task in tasks:
         if (caller := find_caller(frame, frames.get(thread))) is None:
             continue
@@ -182,7 +186,9 @@ def _report_to(task: Task, caller: Caller | None, action: str, name: str, detail
 
 
 def _matters(caller: Caller, action: str, name: str) -> bool:
-    """While it is imported, a library probes much, but only the files that it reads are inputs."""
+    """A library's cache does not. While it is imported, a library probes much, but only what it reads is an input."""
+    if caller.owner is Origin.LIBRARY and _has_cache_folder and name.startswith(_cache_folder, 2 * (action == "read")):
+        return os.getcwd().startswith(_cache_folder)
     if caller.top_level is not Origin.LIBRARY:
         return True
     return action == "read" and name.startswith(stamps.CONTENTS) and stamps.status(name[2:]) != stamps.MISSING

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from typing import Final
 
@@ -16,30 +17,47 @@ _WRITES: Final = ("write", "open_for_appending", "move")
 class ScriptMemory:
     """A member of `observer.scripts`. It calls `on_found` once, with a description."""
 
-    def __init__(self, on_found: Callable[[str], object]) -> None:
+    def __init__(self, on_found: Callable[[str], object], has_tasks: Callable[[], bool]) -> None:
         self._on_found: Callable[[str], object] | None = on_found
+        self._has_tasks = has_tasks
         self._read: set[str] = set()
+        self._listed: set[str] = set()
         self._written: set[str] = set()
 
     def __call__(self, caller: Caller, action: str, name: str, *details: object) -> None:
         if self._on_found is None or caller.function is None or caller.owner is Origin.STARLING:
             return
         if action == "read":
-            kind, path = stamps.split(name)
-            # Libraries probe a path before they write to it.
-            is_read = kind == stamps.CONTENTS or (kind in stamps.PATH_KINDS and caller.owner is Origin.USER)
-            if is_read and path not in self._written and len(self._read) < _PATHS_MAX:
-                self._read.add(path)
+            self._note_read(caller, *stamps.split(name))
         elif action == "open_database":
             self._report(f"uses the database {name}")
         elif action == "escape" and caller.owner is Origin.USER:
             self._report(f"uses {name}")
-        elif action in _WRITES:
-            path = str(details[0]) if action == "move" else name
-            if path in self._read or (Operation.UPDATE in details and path not in self._written):
-                self._report(f"reads and then writes {path}")
-            elif len(self._written) < _PATHS_MAX:
-                self._written.add(path)
+        elif action in ("remove", "move") and self._is_consumed(caller, name):
+            self._report(f"{action}s {name}")
+        elif action in _WRITES or action == "make_folder":
+            self._note_write(str(details[0]) if action == "move" else name, action, Operation.UPDATE in details)
+
+    def _note_read(self, caller: Caller, kind: str, path: str) -> None:
+        # Libraries probe a path before they write to it.
+        is_read = kind == stamps.CONTENTS or (kind in stamps.PATH_KINDS and caller.owner is Origin.USER)
+        paths = self._listed if kind == stamps.LISTING else self._read
+        if is_read and path not in self._written and len(paths) < _PATHS_MAX:
+            paths.add(path)
+
+    def _is_consumed(self, caller: Caller, path: str) -> bool:
+        """Before its first task, a script only cleans up."""
+        return caller.owner is Origin.USER and path not in self._written and self._has_tasks()
+
+    def _note_write(self, path: str, action: str, is_update: bool) -> None:
+        if path in self._written:
+            return
+        if action != "make_folder" and (path in self._read or is_update):
+            self._report(f"reads and then writes {path}")
+        elif (folder := os.path.dirname(path)) in self._listed and self._has_tasks():
+            self._report(f"lists {folder}, and then writes to it")
+        elif action != "make_folder" and len(self._written) < _PATHS_MAX:
+            self._written.add(path)
 
     def _report(self, description: str) -> None:
         on_found, self._on_found = self._on_found, None

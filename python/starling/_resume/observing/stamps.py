@@ -88,6 +88,14 @@ def of_file(path: str) -> str:
     return found
 
 
+def of_output(path: str) -> str:
+    """The same, but a symbolic link has a stamp of its own."""
+    try:
+        return f"link {_hash(os.fsencode(os.readlink(path)))}"
+    except (OSError, ValueError):
+        return of_file(path)
+
+
 def project(kind: str, stamp: str) -> str:
     """The part of a file's stamp that an input of this kind depends on."""
     if size_in(stamp) < 0 or kind in (CONTENTS, TREE):

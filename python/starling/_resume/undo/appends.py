@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import time
 from collections.abc import Callable, Collection, Sequence
 from typing import Final, NamedTuple
@@ -45,14 +46,22 @@ class AppendedFile:
         self.removed: dict[tuple[bytes, int], Append] = {}
         """The same for those that were cut."""
         self._uncut: tuple[bytes, str, str] | None = None
-        self._locate(appends, self._read_tail())
+        self._found = stamps.status(path)
+        self._is_rearranged = self._locate(appends, self._read_tail())
+        self.creator = next((it.execution for it in reversed(appends) if it.change.before == stamps.MISSING), None)
+        """The execution that has created the file."""
+
+    def is_rearranged(self) -> bool:
+        """True while the file has rows of earlier runs in other places than where they were appended."""
+        return self._is_rearranged and stamps.status(self.path) == self._found
 
     def _read_tail(self) -> bytes:
         is_small = stamps.size_in(stamps.status(self.path)) - self._start <= _TAIL_BYTES_MAX
         return (is_small and stamps.read_bytes(self.path, self._start)) or b""
 
-    def _locate(self, appends: Sequence[Append], tail: bytes) -> None:
-        """An append counts only at its offset, or right after others of its run that began there."""
+    def _locate(self, appends: Sequence[Append], tail: bytes) -> bool:
+        """An append counts only at its offset, or right after others of its run that began there. Returns whether
+        the remaining bytes have lines of the others."""
         is_taken = bytearray(len(tail))
         for run in sorted({it.run for it in appends}, reverse=True):
             pending = sorted((it for it in appends if it.run == run and it.data), key=lambda it: it.offset)
@@ -68,6 +77,11 @@ class AppendedFile:
                     is_taken[start:end] = b"\1" * len(found.data)
                     self.present[found.key] = _at_offset(found, self._start + start)
                     start = end
+        lost = {line for it in appends if it.key not in self.present for line in it.data.splitlines() if line}
+        if not lost:
+            return False
+        rest = b"".join(tail[it.start() : it.end()] for it in re.finditer(b"\0+", is_taken))
+        return not lost.isdisjoint(rest.splitlines())
 
     def _fits(self, append: Append, tail: bytes, is_taken: bytearray, start: int) -> bool:
         is_free = append.key not in self.present and is_taken.find(1, start, start + len(append.data)) < 0
@@ -78,6 +92,8 @@ class AppendedFile:
 
     def cut(self, executions: Collection[bytes]) -> None:
         """Removes the bytes of these executions in place, since the file may be open. No task may be running."""
+        if self._is_rearranged:
+            return
         before, tail = stamps.status(self.path), self._read_tail()
         if not any(it.execution in executions for it in self.present.values()) and (tail or not self._was_created):
             return

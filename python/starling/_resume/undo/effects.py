@@ -46,8 +46,10 @@ class Effects:
         read = {it for each in contents.executions.values() for it in each.inputs.items()} if writes else set()
         self.lost_inputs = {path: file for path, file in self.written.items() if _is_lost_input(file, read)}
         """The large inputs that the job has overwritten or removed."""
-        self._moved_back: list[Change] = []
+        self._moved_back: dict[Change, None] = {}
         self._claimed: set[Execution] = set()
+        self.expected: set[str] = set()
+        """The files to which a task of the present submission is going to append the first rows again."""
         self.planned: dict[str, str] = {}
         """The outputs of those tasks of the present submission that are to be skipped."""
 
@@ -65,7 +67,7 @@ class Effects:
             appended.cut(ids)
         for execution, move in sorted(self._moves, key=lambda it: -it[1].time):
             if execution in chosen and _rename(move.destination, move.path, execution.outputs.get(move.destination)):
-                self._moved_back.append(move)
+                self._moved_back[move] = None
         for path in self._writes.keys() & {*self.appended, *(it.path for it in self._moved_back)}:
             self.written[path] = WrittenFile(path, self._writes[path], self._aside_folder)
         self._index_folders()
@@ -90,13 +92,13 @@ class Effects:
             return True
         if path in self.appended:
             # Such a file grows while tasks run that only name it.
-            return kind == stamps.NAMED
+            return kind == stamps.NAMED or (kind == stamps.EXISTENCE and stamp != MISSING and path in self.expected)
         if (file := self.written.get(path)) is None:
             return False
         if file.is_left_in_place():
             return stamps.are_equal(stamps.project(kind, file.original.before), stamp)
         if accepts_aside and file.aside is not None and file.is_still_undone():
-            return stamps.are_equal(stamps.project(kind, stamps.of_file(file.aside)), stamp)
+            return stamps.are_equal(stamps.project(kind, stamps.of_output(file.aside)), stamp)
         return False
 
     def _listings(self, folder: str) -> Iterator[str]:
@@ -117,7 +119,7 @@ class Effects:
             if (change := changes.get(path)) is None:
                 is_available = stamps.status(path) in (FOLDER, MISSING)
             elif change.operation is Operation.MOVE:
-                is_available = any(stamps.are_equal(stamps.of_file(it), stamp) for it in (change.path, path))
+                is_available = any(stamps.are_equal(stamps.of_output(it), stamp) for it in (change.path, path))
             else:
                 is_available = self.written[path].can_become(stamp, change.before)
             if not is_available:
@@ -135,7 +137,7 @@ class Effects:
         for change in execution.changes:
             if change.operation is Operation.MOVE:
                 _rename(change.path, change.destination, None)
-                self._moved_back = [it for it in self._moved_back if it != change]
+                self._moved_back.pop(change, None)
         moved = {it.destination for it in execution.changes}
         for path, stamp in sorted(execution.outputs.items()):
             if path in self.written and path not in moved:
@@ -156,7 +158,24 @@ class Effects:
 
     def find_unclaimed(self) -> list[str]:
         """The files that were undone, and that this run has not written."""
-        return [path for path, file in self.written.items() if file.aside is not None and file.is_still_undone()]
+        files = (it for it in self.written.values() if it.aside is not None and not it.is_temporary)
+        return [file.path for file in files if file.is_still_undone()]
+
+    def find_unclaimed_executions(self, includes_rows: bool) -> list[Execution]:
+        """The finished tasks whose effects were undone, and of which this run has repeated none."""
+        paths = set(self.find_unclaimed())
+        ids = {it.execution for rows in self._find_removed_rows().values() for it in rows} if includes_rows else set()
+        unclaimed = (it for it in self._executions if it.is_reusable and it not in self._claimed)
+        return [it for it in unclaimed if it.id in ids or not paths.isdisjoint(it.outputs)]
+
+    def _find_removed_rows(self) -> dict[str, list[Append]]:
+        """Except for those that tasks have appended again."""
+        found = {}
+        for path, file in self.appended.items():
+            lines = set((stamps.read_bytes(path) or b"").splitlines()) if file.removed else set()
+            if rows := [it for it in file.removed.values() if not lines.issuperset(it.data.splitlines())]:
+                found[path] = rows
+        return found
 
     def put_back(self) -> None:
         """For a run that ends before the job does."""
@@ -167,16 +186,16 @@ class Effects:
     def _steps_back(self) -> Iterable[Callable[[], object]]:
         yield from (self.written[path].put_back for path in sorted(self.written))
         while self._moved_back:
-            move = self._moved_back.pop()
+            move = self._moved_back.popitem()[0]
             yield lambda move=move: _rename(move.path, move.destination, None)  # type: ignore[misc]
         yield from (file.put_back for file in self.appended.values())
 
     def discard(self, keep_in: str | None) -> list[str]:
         """Removes what was undone, and returns the paths for which this run has nothing in its place. That is moved
         below the folder `keep_in`, if there is one."""
-        unclaimed = self.find_unclaimed()
-        rows = {path: b"".join(it.data for it in file.removed.values()) for path, file in self.appended.items()}
-        rows = {path: data for path, data in rows.items() if not _has_lines(path, data)}
+        doubtful = (it.path for it in self.written.values() if it.aside is not None and it.may_have_foreign_changes)
+        unclaimed = {*self.find_unclaimed(), *doubtful}
+        rows = {path: b"".join(it.data for it in found) for path, found in self._find_removed_rows().items()}
         for path in (*unclaimed, *rows) if keep_in else ():
             os.makedirs(os.path.dirname(kept := f"{keep_in}{path}"), 0o700, exist_ok=True)
             if path in unclaimed:
@@ -198,15 +217,9 @@ def _is_lost_input(file: WrittenFile, inputs: set[tuple[str, str]]) -> bool:
     return was_read or file.found == MISSING or any(it.change.operation is not Operation.WRITE for it in file.writes)
 
 
-def _has_lines(path: str, data: bytes) -> bool:
-    """True if tasks that ran again have appended the same."""
-    present = (data and stamps.read_bytes(path)) or b""
-    return set(data.splitlines()) <= set(present.splitlines())
-
-
 def _rename(source: str, destination: str, stamp: str | None) -> bool:
     """Does nothing if the destination exists, or the source lacks the stamp."""
-    if os.path.lexists(destination) or (found := stamps.of_file(source)) == MISSING:
+    if os.path.lexists(destination) or (found := stamps.of_output(source)) == MISSING:
         return False
     if stamp is not None and not stamps.are_equal(found, stamp):
         return False

@@ -32,18 +32,20 @@ class WrittenFile:
         self.original = writes[0].change
         """The change before which the path was as the job has found it."""
         for earlier, later in zip(writes, writes[1:], strict=False):  # noqa: RUF007
-            is_foreign = earlier.execution.has_ended and not _is_among(later.change.before, versions)
-            if earlier.run != later.run and is_foreign:
+            is_later_run = earlier.run != later.run and earlier.execution.has_ended
+            if is_later_run and not _is_among(later.change.before, versions):
                 self.original = later.change
-        self.found = stamps.of_file(path)
+        self.found = stamps.of_output(path)
         """The stamp when this run began."""
         self.is_unfinished = not _is_among(self.found, versions) and self._may_be_unfinished()
         self.is_in_place = self.found != self.original.before and (
             self.is_unfinished or _is_among(self.found, versions)
         )
         """True while the path has a version of an earlier run that no task has claimed."""
+        self._overwritten = {it.change.before[-32:]: it.change for it in writes if it.change.data is not None}
+        """The small versions that later tasks have replaced, by the hash of their contents."""
         self._aside = next(filter(os.path.lexists, self._aside_paths()), None)
-        self._before_undo = stamps.of_file(self._aside) if self._aside else None
+        self._before_undo = stamps.of_output(self._aside) if self._aside else None
 
     def _may_be_unfinished(self) -> bool:
         """True if a task has died while it was writing. An older file is that of another machine."""
@@ -68,13 +70,24 @@ class WrittenFile:
         return any(it.change.operation is Operation.UPDATE for it in self.writes)
 
     @property
+    def is_temporary(self) -> bool:
+        return self.original.operation is Operation.TEMPORARY
+
+    @property
+    def may_have_foreign_changes(self) -> bool:
+        """True if a task has died while it updated an earlier file, which the user may have edited since."""
+        return self.is_unfinished and self.original.data is not None and self.original.operation is not Operation.WRITE
+
+    @property
     def aside(self) -> str | None:
         """Where the version of an earlier run is, while no task has claimed it."""
         return self._aside
 
     def is_left_in_place(self) -> bool:
         """True if nothing in this run has claimed or replaced the version of an earlier run."""
-        return self.is_in_place and stamps.status(self.path) == stamps.project(stamps.STATUS, self.found)
+        is_file = stamps.size_in(self.found) >= 0
+        now = stamps.status(self.path) if is_file else stamps.of_output(self.path)
+        return self.is_in_place and now == stamps.project(stamps.STATUS, self.found)
 
     def undo(self) -> None:
         """Files come before their folders."""
@@ -87,8 +100,10 @@ class WrittenFile:
         elif self.found != MISSING:
             self._set_aside()
         self.is_in_place, self._before_undo = False, self.found
-        if self.original.before != MISSING:
-            self._restore_original()
+        if self.original.before == FOLDER:
+            os.makedirs(self.path, exist_ok=True)
+        elif self.original.before != MISSING:
+            self._restore(self.original)
 
     def _set_aside(self) -> None:
         for aside in self._aside_paths():
@@ -102,41 +117,49 @@ class WrittenFile:
                 self._aside = aside
                 return
 
-    def _restore_original(self) -> None:
-        if self.original.data is None:
-            return os.makedirs(self.path, exist_ok=True)
+    def _restore(self, change: Change) -> None:
+        """Writes the small file that this change has replaced."""
         os.makedirs(os.path.dirname(self.path), exist_ok=True)
         with open(temporary := f"{self.path}{_SUFFIX}", "wb") as file:
-            file.write(self.original.data)
-        os.chmod(temporary, self.original.number)
-        os.utime(temporary, ns=(time.time_ns(), stamps.mtime_ns_in(self.original.before)))
+            file.write(change.data or b"")
+        os.chmod(temporary, change.number)
+        os.utime(temporary, ns=(time.time_ns(), stamps.mtime_ns_in(change.before)))
         os.replace(temporary, self.path)
 
     def can_become(self, stamp: str, before: str) -> bool:
         """True if a task that has turned the stamp `before` into `stamp` can be redone."""
-        now = stamps.of_file(self.path)
+        now = stamps.of_output(self.path)
         if stamps.are_equal(now, stamp):
             return True
         if stamp == MISSING:
             return stamps.are_equal(now, before) and now != FOLDER
         if stamp == FOLDER:
             return now == MISSING
-        return self._aside is not None and now != FOLDER and stamps.are_equal(stamps.of_file(self._aside), stamp)
+        return now != FOLDER and (self._is_aside(stamp) or stamp[-32:] in self._overwritten)
+
+    def _is_aside(self, stamp: str) -> bool:
+        return self._aside is not None and stamps.are_equal(stamps.of_output(self._aside), stamp)
 
     def become(self, stamp: str) -> None:
+        is_there = stamps.are_equal(stamps.of_output(self.path), stamp)
+        if not is_there and self.is_left_in_place() and stamps.size_in(self.found) >= 0:
+            # A later task may claim that version.
+            self._set_aside()
         self.is_in_place, self._before_undo = False, None
         if stamp == FOLDER:
             os.makedirs(self.path, exist_ok=True)
         elif stamp == MISSING:
             with contextlib.suppress(FileNotFoundError):
                 os.remove(self.path)
-        elif self._aside is not None and stamps.are_equal(stamps.of_file(self._aside), stamp):
+        elif self._is_aside(stamp):
             os.makedirs(os.path.dirname(self.path), exist_ok=True)
-            os.replace(self._aside, self.path)
+            os.replace(str(self._aside), self.path)
             self._aside = None
+        elif not is_there and stamp[-32:] in self._overwritten:
+            self._restore(self._overwritten[stamp[-32:]])
 
     def is_still_undone(self) -> bool:
-        return self._before_undo is not None and stamps.are_equal(stamps.of_file(self.path), self.original.before)
+        return self._before_undo is not None and stamps.are_equal(stamps.of_output(self.path), self.original.before)
 
     def put_back(self) -> None:
         """Reverts the undo, unless the path has changed since."""

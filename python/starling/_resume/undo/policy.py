@@ -16,14 +16,14 @@ from starling.errors import ResumeError
 if TYPE_CHECKING:
     from starling._resume.job import Job
 
-SCRIPT_MEMORY_NOTE: Final = "the script's own state"
+_SCRIPT_MEMORY_NOTE: Final = "the script's own state"
 _KEEP: Final = "or use --resume-anyway (resume_anyway=True) to finish the job as it is"
 
 
 class UndoPolicy:
     def __init__(self, job: Job) -> None:
         self._job = job
-        self._has_checked_inputs = False
+        self.has_checked_files = False
         self._undoes_finished = False
 
     def begin(self, is_other_program: bool) -> None:
@@ -32,23 +32,36 @@ class UndoPolicy:
         job, effects = self._job, self._job.effects
         if not job.contents.changes:
             return
-        memory = job.read_note(SCRIPT_MEMORY_NOTE)
+        memory = job.read_note(_SCRIPT_MEMORY_NOTE)
         if memory is None and not is_other_program:
             self._undoes_finished = job.options.is_from_start or (not job.options.resume_anyway and self._is_edited())
         elif memory is not None:
             announce(f"the script {memory.decode(errors='replace')}, so the files of finished tasks stay in place")
         effects.undo(self._undoes_finished)
 
+    def note_script_memory(self, description: str) -> None:
+        self._job.write_note(_SCRIPT_MEMORY_NOTE, os.fsencode(description))
+
     def _is_edited(self) -> bool:
         job = self._job
         executions = (it for it in job.contents.executions.values() if it.is_reusable)
         return job.is_edited or job.hits.has_changed_input() or any(map(job.effects.find_lost_output, executions))
 
-    def check_lost_inputs(self) -> None:
-        """Called before tasks are submitted. Raises `ResumeError` if they might read what the job has overwritten."""
-        job, lost = self._job, self._job.effects.lost_inputs
-        if self._has_checked_inputs or job.options.resume_anyway:
-            return
+    def check_files(self) -> None:
+        """Called before the first tasks are submitted, since the script may have created files again. Raises
+        `ResumeError` if tasks might read what the job has overwritten, or append rows twice."""
+        effects = self._job.effects
+        if not self._job.options.resume_anyway:
+            if rearranged := [path for path, file in effects.appended.items() if file.is_rearranged()]:
+                raise ResumeError(
+                    f"tasks of an earlier run have appended to {enumerate_files(rearranged)}, whose rows have moved "
+                    "since, so they would be repeated: remove these rows or the file, and run the program again"
+                )
+            self._check_lost_inputs()
+        self.has_checked_files = True
+
+    def _check_lost_inputs(self) -> None:
+        lost = self._job.effects.lost_inputs
         for path, file in list(lost.items()):
             if not file.is_left_in_place():
                 # The script has created it again.
@@ -59,7 +72,6 @@ class UndoPolicy:
         broken = [path for path, file in lost.items() if not file.writes[-1].execution.is_reusable]
         if lost and (broken or self._is_edited()):
             raise _overwritten_inputs(broken or list(lost))
-        self._has_checked_inputs = True
 
     def check_finish(self) -> None:
         """Raises `ResumeError` if the files are not those of an unbroken run."""
@@ -73,6 +85,14 @@ class UndoPolicy:
                 f"an earlier run has written {enumerate_files(unclaimed)}, and this run has not, perhaps since the "
                 f"script had seen them: remove what is outdated or unfinished and run the program again, {_KEEP}"
             )
+        if (unclaimed_tasks := effects.find_unclaimed_executions(not job.has_other_tasks)) and not self._has_changes():
+            self.note_script_memory("has skipped finished tasks by itself")
+            job.redo(unclaimed_tasks)
+            paths = {it.path for execution in unclaimed_tasks for it in execution.changes}
+            raise ResumeError(
+                f"the script has omitted finished tasks, so this run lacked their part of {enumerate_files(paths)}. "
+                "That is back now: remove what is outdated, and run the program again"
+            )
         if (left := effects.find_left_in_place()) and not job.has_changes():
             # The script may have skipped the tasks that wrote them.
             text = f"only an earlier run has written {enumerate_files(left)}: remove what is outdated"
@@ -82,6 +102,9 @@ class UndoPolicy:
                 f"the program or its inputs have changed, and {enumerate_files(left)} still hold what only an earlier "
                 f"run has written: remove what is outdated and run the program again, {_KEEP}"
             )
+
+    def _has_changes(self) -> bool:
+        return self._job.has_changes() or self._job.hits.has_changed_input()
 
     def finish(self) -> None:
         job = self._job
