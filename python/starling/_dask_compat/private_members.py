@@ -48,6 +48,12 @@ def is_frozen_ufunc(value: Any) -> bool:
     return type(value).__name__ in ("DUFunc", "GUFunc") and getattr(value, "_frozen", False) is True
 
 
+def read_only_file_of(manager: Any) -> Any:
+    """The path of xarray's `CachingFileManager`, unless that writes."""
+    mode = getattr(manager, "_mode", "r")
+    return next(iter(getattr(manager, "_args", ())), None) if not isinstance(mode, str) or mode == "r" else None
+
+
 def index_cache(index: Any) -> dict[str, Any]:
     """The cached properties of a pandas index, which its views share."""
     cache: dict[str, Any] = index._cache

@@ -159,6 +159,9 @@ class Job:
             self.effects.put_back()
             raise ResumeError(f"what an earlier run has written cannot be undone ({error}): {_REPAIR}") from error
         self._script = ScriptMemory(self._undo.note_script_memory, lambda: self.summary.tasks > 0)
+        if not self.options.is_from_start:
+            # This matters if the workers are threads.
+            hooks.note_earlier_imports()
         hooks.install()
         observer.scripts.append(self._script)
 

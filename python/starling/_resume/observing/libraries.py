@@ -13,7 +13,7 @@ from importlib.machinery import EXTENSION_SUFFIXES
 from typing import Any, Final, NamedTuple
 
 from starling._code.importer import variables_of
-from starling._dask_compat import import_hooks
+from starling._dask_compat import import_hooks, private_members
 from starling._resume.journal.executions import Operation
 from starling._resume.observing import observer, stamps
 from starling._resume.observing.accesses import CONNECTION
@@ -216,8 +216,8 @@ def _wrap_file_cache(module: types.ModuleType) -> None:
 
     @functools.wraps(acquire)
     def acquire_observed(self: Any, *args: Any, **kwargs: Any) -> Any:
-        if not this_thread.is_busy and (not isinstance(self._mode, str) or self._mode == "r"):
-            observing(_report, self._args[:1], "r")
+        if not this_thread.is_busy:
+            observing(_report, private_members.read_only_file_of(self), "r")
         return acquire(self, *args, **kwargs)
 
     manager._acquire_with_cache_info = acquire_observed

@@ -14,6 +14,8 @@ from starling._resume.observing.observer import this_thread
 
 def observing(handler: Callable[..., None], *args: Any) -> None:
     """Calls `handler` with the present frame and the arguments, on a thread that is not busy."""
+    if not (observer.running or observer.scripts or observer.is_in_worker_process()):
+        return
     try:
         this_thread.is_busy = True
         handler(sys._getframe(1), *args)
