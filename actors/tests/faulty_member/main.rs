@@ -24,8 +24,8 @@ use starling_runtime::value::Buffer;
 
 use self::faults::{BANNED, FAULTS, FaultyMember};
 
-/// The time after which the test fails.
-const TEST_TIMEOUT: Duration = Duration::from_secs(75);
+/// The time after which a phase counts as stuck. In a debug build on a loaded machine, one can take over a minute.
+const TEST_TIMEOUT: Duration = Duration::from_secs(200);
 
 /// The maximum growth of the resident memory. Together, the faulty members send more than 12 GiB.
 const GROWTH_MIB_MAX: u64 = 640;
