@@ -12,6 +12,7 @@ import inspect
 from collections.abc import Callable
 from typing import Any, Final
 
+from starling._core import task_context
 from starling._dask_compat import patching
 from starling._dask_compat.patches import PATCHES
 from starling._dask_hooks.scheduler import computes_on_cluster
@@ -78,7 +79,8 @@ def _guard_hdf(to_hdf: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
 def _name_scheduler(original: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     # Unless xarray's lock factory is patched too, returning "distributed" would make every write import that package.
     is_ours = not args and not kwargs and computes_on_cluster() and not patching.find_problem("xarray_lock_maker")
-    return "distributed" if is_ours else original(*args, **kwargs)
+    with task_context.ignoring_client_use():
+        return "distributed" if is_ours else original(*args, **kwargs)
 
 
 def _choose_lock_maker(original: Callable[..., Any], scheduler: str | None = None, *args: Any, **kwargs: Any) -> Any:

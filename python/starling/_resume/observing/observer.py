@@ -101,9 +101,10 @@ open_outputs: Final[set[str]] = set()
 """The files that tasks have left open for writing. Later tasks may write to them unobserved."""
 is_worker_process = False
 """Set before a worker process has its slot."""
-_cache_folder: Final = os.path.join(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "")
-_has_cache_folder: Final = "cache" in _cache_folder.split("/")[-2].lower()
-"""False if the variable names a folder that also has other things, such as the user's scratch space."""
+_CACHE: Final = os.environ.get("XDG_CACHE_HOME", "").rstrip("/")
+# The variable may also name a folder with other things, such as the user's scratch space.
+_LIBRARY_FOLDERS: Final = (os.path.expanduser("~/."), "/etc/dask/", *[_CACHE] * ("cache" in os.path.basename(_CACHE)))
+"""Where libraries keep their caches, settings and credentials."""
 
 
 def is_in_worker_process() -> bool:
@@ -186,9 +187,9 @@ def _report_to(task: Task, caller: Caller | None, action: str, name: str, detail
 
 
 def _matters(caller: Caller, action: str, name: str) -> bool:
-    """A library's cache does not. While it is imported, a library probes much, but only what it reads is an input."""
-    if caller.owner is Origin.LIBRARY and _has_cache_folder and name.startswith(_cache_folder, 2 * (action == "read")):
-        return os.getcwd().startswith(_cache_folder)
+    """A library's own files do not. While it is imported, a library probes much, but only what it reads is an input."""
+    if caller.owner is Origin.LIBRARY and name.startswith(_LIBRARY_FOLDERS, 2 * (action == "read")):
+        return os.getcwd().startswith(_LIBRARY_FOLDERS)
     if caller.top_level is not Origin.LIBRARY:
         return True
     return action == "read" and name.startswith(stamps.CONTENTS) and stamps.status(name[2:]) != stamps.MISSING
