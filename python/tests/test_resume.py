@@ -155,6 +155,13 @@ def test_a_function_is_known_by_what_it_does_and_not_by_its_position(run: Runs) 
     assert "the first task that differs from the previous run is `f`" in run.summary.lines()[1]
 
 
+def test_a_changed_task_of_a_graph_is_named_by_the_function_of_the_user(run: Runs) -> None:
+    for factor in (2, 3):
+        function = make_function(f"def f(block): return block * {factor}")
+        run(lambda _, function=function: (da.ones(4, chunks=2).map_blocks(function) + 1).sum().compute())
+    assert "the first task that differs from the previous run is `f`" in run.summary.lines()[1]
+
+
 @pytest.mark.parametrize("size", [1, 10_000])
 def test_a_loaded_object_has_the_class_of_this_run(run: Runs, size: int) -> None:
     for calls in (1, 0):

@@ -179,7 +179,7 @@ class Hits:
         head, buffers = place[0], list(map(bytearray, place[1:]))
         if loading.CLASS_BY_VALUE not in head or not classes:
             return Loader(pickle.loads, (head,), {"buffers": buffers} if buffers else {})
-        if self._job.has_old_workers:
+        if self._job.old_workers.are_present:
             return None
         return Loader(loading.unpickle, ([head, *buffers], dict(classes)), {})
 
@@ -187,8 +187,8 @@ class Hits:
         """Workers read the values, since they must be able to, and together are faster than the client. These calls
         bypass the queue: the program may add workers, or let their tasks finish, only after this submission."""
         job, keys = self._job, sorted(extents, key=lambda key: extents[key][:2])
-        job.check_workers(session)
-        if job.has_old_workers:
+        job.old_workers.check(session)
+        if job.old_workers.are_present:
             # They cannot load the values.
             for key in keys:
                 self._contents.values.pop(key, None)

@@ -10,18 +10,15 @@ import math
 import os
 import threading
 import time
-import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from starling._core import plain_results
-from starling._core.session import Session, _show_warning
+from starling._core.session import _show_warning
 from starling._core.sizes import parse_bytes
-from starling._protocol import call_format
 from starling._protocol.error_format import CONTROL_ESCAPES
 from starling._resume import target_notes
 from starling._resume.fingerprints.hashing import Facts, Hasher
-from starling._resume.hits import PYTHON, Hits
+from starling._resume.hits import Hits
 from starling._resume.journal import contents, records
 from starling._resume.journal.contents import Contents
 from starling._resume.journal.executions import Change, Execution
@@ -32,11 +29,12 @@ from starling._resume.lease import Lease
 from starling._resume.manifest import Manifest
 from starling._resume.observing import hooks, observer, stamps
 from starling._resume.observing.script import ScriptMemory
+from starling._resume.old_workers import OldWorkers
 from starling._resume.program import Program
 from starling._resume.summary import Difference, Summary, announce, counted
 from starling._resume.undo.effects import Effects
 from starling._resume.undo.policy import UndoPolicy
-from starling.errors import ResumeError, StarlingError
+from starling.errors import ResumeError
 
 if TYPE_CHECKING:
     from starling._resume.dask_io.tracker import FileTracker
@@ -45,9 +43,7 @@ _DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _SUMMARY_INTERVAL_SECONDS: Final = 60.0
 _DIFFERENCES_MAX: Final = 10
 _SAMPLES_PER_LABEL: Final = 4
-_CAN_SAVE: Final = "__import__('importlib.util').util.find_spec('starling._resume') is not None"
 _REPAIR: Final = "repair that, or use --start-over (start_over=True)"
-_PROBE_SECONDS: Final = 30.0
 
 
 class Options(NamedTuple):
@@ -91,10 +87,10 @@ class Job:
         """True if a task differs from that of the previous run, as it also does if the script omits finished ones."""
         self.has_lost_notes = self._has_reported_outage = self._has_manifest = False
         self._program = options.program or Program.of_this_process()
-        self.is_open, self.is_saving, self.has_old_workers, self.has_client = True, True, False, False
+        self.is_open, self.is_saving, self.has_client = True, True, False
+        self.old_workers = OldWorkers()
         self._is_finished = False
-        self._counting, self._probing, self._closed = threading.Lock(), threading.Lock(), threading.Event()
-        self._remote_sessions: weakref.WeakKeyDictionary[Session, set[str]] = weakref.WeakKeyDictionary()
+        self._counting, self._closed = threading.Lock(), threading.Event()
         self._samples: collections.Counter[str] = collections.Counter()
         self._setup_counts: collections.Counter[str] = collections.Counter()
         self._ambiguous_classes: set[str] = set()
@@ -362,37 +358,11 @@ class Job:
             text = f"results wait to be saved in the journal {self.root.location}: {reason}. The job continues"
             _show_warning(text.translate(CONTROL_ESCAPES))
 
-    def watch_workers(self, session: Session) -> None:
-        """For a cluster whose workers may have another release."""
-        self._remote_sessions.setdefault(session, set())
-
-    def check_workers(self, session: Session) -> None:
-        """Asks the workers that have joined since the last call whether they can use a journal."""
-        if (known := self._remote_sessions.get(session)) is None or session.is_over:
-            return
-        with self._probing, contextlib.suppress(StarlingError, TimeoutError):
-            probes = {}
-            for worker in session.rpc("workers", _PROBE_SECONDS):
-                if worker["python"] == PYTHON and worker["address"] not in known:
-                    known.add(worker["address"])
-                    call = call_format.pickle_call(call_format.pickle_function(eval), (_CAN_SAVE, {}), {})
-                    probes[worker["name"]] = session.run_on("run", call, {"workers": [worker["address"]]})
-            for name, probe in probes.items():
-                probe.wait(_PROBE_SECONDS)
-                if probe.failure is None and plain_results.load(probe) is False and not self.has_old_workers:
-                    self.has_old_workers = True
-                    text = f"the worker {name!r} has an older release, and saves no results in the journal: upgrade it"
-                    _show_warning(text)
-
-    def _check_all_workers(self) -> None:
-        for session in list(self._remote_sessions):
-            self.check_workers(session)
-
     def _serve(self) -> None:
         observer.this_thread.is_busy = True
         next_summary, published = 0.0, None
         while not self._closed.is_set():
-            self._check_all_workers()
+            self.old_workers.check_all()
             if self._closed.wait(SYNC_SECONDS):
                 return
             self.writer.sync()

@@ -74,7 +74,7 @@ class ResumePlan:
                 self._assign(self._tasks, {})
             finally:
                 job.effects.planned, job.effects.expected = {}, set()
-        self._resume(describer.samples)
+        self._resume(describer)
         self._choose_priorities()
         self._writers = {
             key
@@ -187,7 +187,7 @@ class ResumePlan:
 
     # Hits.
 
-    def _resume(self, samples: list[Key]) -> None:
+    def _resume(self, describer: Describer) -> None:
         job, obstacles = self._job, self._obstacles
         running = [
             key for key, (local, inputs, _) in self._tasks.items() if local is not None and inputs is not NOT_A_TASK
@@ -205,8 +205,9 @@ class ResumePlan:
             pending = [output for key in (running if writes else ()) for output in writes.pop(key, ())]
             job.files.prepare_writes(pending, list(itertools.chain.from_iterable(writes.values())))
         reasons.update(obstacles[key] for key in (running if obstacles else ()) if key in obstacles)
-        differing = set(filter(self._differs, samples))
-        names = (key_split(layer_of(key)) for key in (running if differing else ()) if key in differing)
+        differing = set(filter(self._differs, describer.samples))
+        keys = (key for key in (running if differing else ()) if key in differing)
+        names = (describer.user_functions.get(key) or key_split(layer_of(key)) for key in keys)
         # Dask's last task only collects the results.
         if name := next((it for it in names if not it.startswith("finalize")), None):
             job.report_difference(name)

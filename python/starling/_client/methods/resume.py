@@ -73,7 +73,7 @@ class ResumeMethods(ClientBase):
         if (environment := self._session.code.environment) is not None:
             job.note_setup("the environment of the workers", environment)
         if type(self.cluster) is not LocalCluster:
-            job.watch_workers(self._session)
+            job.old_workers.watch(self._session)
 
     def _close_journal(self) -> None:
         if self._job is not None and self._job is not self._launcher_job:

@@ -50,6 +50,8 @@ class Describer:
         self.hasher = Hasher(job)
         self.samples: list[Key] = []
         """The first task of each layer or function."""
+        self.user_functions: dict[Key, str] = {}
+        """The names of the user's functions, by the first task that has each."""
         self._sampled: set[Any] = set()
         self._key: Key = None
         self._functions: dict[int, tuple[bytes, Facts, bool] | None] = {}
@@ -61,13 +63,15 @@ class Describer:
         """The tasks that the keys need, each after its inputs. The order is that of the keys and of the arguments."""
         done: dict[Key, Description] = {}
         pending: dict[Key, Description] = {}
-        stack, describe = list(wanted)[::-1], self._describe
+        stack, describe, hasher = list(wanted)[::-1], self._describe, self.hasher
         while stack:
             key = stack.pop()
             if key in done:
                 continue
             if (description := pending.pop(key, None)) is None:
                 description = describe(key)
+                if hasher.user_function is not None:
+                    self.user_functions[key], hasher.user_function = hasher.user_function, None
                 if description[1] and (missing := [name for name in reversed(description[1]) if name not in done]):
                     pending[key] = description
                     stack.append(key)

@@ -118,6 +118,8 @@ class Hasher:
         # Objects in a cycle, whose hashes are valid only within the outermost object.
         self._provisional: list[int] = []
         self.has_user_code = False
+        self.user_function: str | None = None
+        """The name of the first such function since this was reset."""
 
     def encode(self, values: Iterable[Any], facts: Facts) -> bytes:
         """A short string that identifies the values, and from which its own length follows."""
@@ -258,6 +260,7 @@ class Hasher:
 
     def _note_user_code(self, value: Any) -> None:
         self.has_user_code = True
+        self.user_function = self.user_function or getattr(value, "__name__", None)
         self._job.may_keep_state = self._job.may_keep_state or may_keep_state(value)
 
     def _hash_function(self, function: types.FunctionType, facts: Facts) -> bytes:
