@@ -62,6 +62,9 @@ def difference_from_pandas(actual: Any, expected: Any, has_column_order: bool, h
         expected = np.nan
     if not has_column_order and expected.ndim == 2 and set(actual) == set(expected):
         expected = expected[list(actual)]
+    if isinstance(expected, pd.DataFrame) and isinstance(actual, pd.DataFrame) and expected.columns.dtype == object:
+        # Numeric labels that were selected from mixed ones stay objects in pandas, but not in Dask.
+        actual, expected = (it.set_axis(it.columns.infer_objects(), axis=1) for it in (actual, expected))
     if TOLERANCES["float64"] == TOLERANCES["float32"]:
         # Dask's mean of `float32` is a double.
         actual, expected = _with_floats(actual, "float32"), _with_floats(expected, "float32")
