@@ -61,8 +61,17 @@ def _observe_persisted(lazy: Any, stored: Any, context: Context) -> Observed:
         if not lazy.ndim:
             return compute(stored, context)
         partitions = list(dask.compute(*stored.to_delayed(optimize_graph=False)))
-    comparable = {"partitions": partitions, "divisions": pd.Series(stored.divisions, dtype=object)}
-    return Observed(comparable, _concat(partitions), stored)
+    whole = _concat(partitions)
+    widened = [_widen_if_empty(partition, whole) for partition in partitions]
+    return Observed({"partitions": widened, "divisions": pd.Series(stored.divisions, dtype=object)}, whole, stored)
+
+
+def _widen_if_empty(partition: Any, whole: Any) -> Any:
+    """In tasks, integers with gaps are floats only in some partitions. An empty one has no value that would differ."""
+    if len(partition) or partition.ndim != 2 or not partition.columns.is_unique:
+        return partition
+    names = [name for name in partition if (partition[name].dtype, whole[name].dtype) == ("int64", "float64")]
+    return partition.astype(dict.fromkeys(names, "float64"))
 
 
 def to_parquet(lazy: Any, context: Context) -> Observed:
@@ -102,12 +111,19 @@ def paired_by_position(lazy: Any, context: Context) -> Observed:
     """Persists one result, and then zips its partitions with those of another result."""
 
     def pair(*partitions: Any) -> pd.DataFrame:
-        flat = [each.to_flat_index().map(str) if isinstance(each, pd.MultiIndex) else each for each in partitions]
+        flat = [
+            each.to_flat_index().map(_label_text) if isinstance(each, pd.MultiIndex) else each for each in partitions
+        ]
         return pd.DataFrame({f"result{at}": pd.Series(each.array) for at, each in enumerate(flat)})
 
     first, second = _two_results(lazy, context.rng)
     options = {"meta": pair(first._meta, second._meta), "align_dataframes": False, "enforce_metadata": False}
     return Observed(dd.map_partitions(pair, first.persist(), second, **options).compute())
+
+
+def _label_text(label: tuple[Any, ...]) -> str:
+    """The group of both zeros is labelled with the one that comes first, which a join leaves open."""
+    return str(tuple(it + 0.0 if isinstance(it, float) else it for it in label))
 
 
 def _as_frame(lazy: Any) -> Any:
