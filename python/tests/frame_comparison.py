@@ -62,7 +62,7 @@ def difference_from_pandas(actual: Any, expected: Any, has_column_order: bool, h
         expected = np.nan
     if not has_column_order and expected.ndim == 2 and set(actual) == set(expected):
         expected = expected[list(actual)]
-    if isinstance(expected, pd.DataFrame) and isinstance(actual, pd.DataFrame) and expected.columns.dtype == object:
+    if all(isinstance(it, pd.DataFrame) and it.columns.nlevels == 1 for it in (actual, expected)):
         # Numeric labels that were selected from mixed ones stay objects in pandas, but not in Dask.
         actual, expected = (it.set_axis(it.columns.infer_objects(), axis=1) for it in (actual, expected))
     if TOLERANCES["float64"] == TOLERANCES["float32"]:
