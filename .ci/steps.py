@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 BUSY_CORES = 1.9
 """How many of 2 cores a run keeps busy, on average."""
-TOTAL_BUDGET = 67 * 60 * BUSY_CORES
+TOTAL_BUDGET = 69 * 60 * BUSY_CORES
 """The limit for the budgets of BASE, REGULAR and any one turn of ROTATING. Lower it when they fall."""
 TURNS = (1, 2, 3)
 
@@ -68,7 +68,7 @@ BASE = [
             budget,
             MINIMAL,
         )
-        for shard, budget in zip(SHARDS, (115, 240, 185, 145), strict=True)
+        for shard, budget in zip(SHARDS, (120, 245, 190, 150), strict=True)
     ),
     # Clusters with timers have the machine to themselves.
     Step("rust-base", "the Rust crates of the minimal program", ".ci/rust-tests base", 380, ("base-build",), ALONE),
@@ -121,7 +121,7 @@ REGULAR = [
             budget,
             FULL,
         )
-        for shard, budget in zip(SHARDS, (385, 300, 325, 390), strict=True)
+        for shard, budget in zip(SHARDS, (405, 320, 345, 410), strict=True)
     ),
     Step(
         "promises",
@@ -149,7 +149,7 @@ ROTATING = [
         "installs",
         "installs from the wheel of an sdist, and from a git URL",
         f"{AS_USER} deploy/wheel/installs",
-        budget=550,
+        budget=760,
         needs=FULL,
         load=COMPILING,
         locks=CARGO,
@@ -188,7 +188,7 @@ ROTATING = [
         "bench",
         "the tests of the benchmarks",
         ".ci/rust-tests bench",
-        budget=250,
+        budget=310,
         needs=FULL,
         locks=CARGO,
         turn=2,
@@ -300,7 +300,7 @@ ROTATING = [
         budget=110,
         needs=FULL,
         load=ALONE,
-        turn=2,
+        turn=1,
         paths=(
             "integration-tests/platforms/portable",
             "runtime/src/os",

@@ -32,6 +32,8 @@ import starling
 from starling._dask_compat import parquet_tokens, patching
 from starling._dask_compat.patches import PATCHES
 
+pytestmark = pytest.mark.full_program
+
 WRAPPED = [key for key, patch in PATCHES.items() if patch.parameters is not None and patching.is_needed(key)]
 NEEDS_CLIENT = {"async_check"}
 """Dask calls these only with a client as its argument."""
