@@ -236,6 +236,8 @@ def _concat(translate: Translator, expr: Expr) -> Frame:
     require(expr.axis == 0 and not expr.interleave_partitions and not expr._kwargs, "concat with these arguments")
     has_same_columns = all(item.ndim == expr.ndim and labels_of(item._meta) == labels_of(expr._meta) for item in inputs)
     require(has_same_columns, "concat of different columns")
+    # In tasks, each partition keeps the name of its index.
+    require(len({tuple(item._meta.index.names) for item in inputs}) == 1, "concat of different indexes")
     frames = list(map(translate, inputs))
     *starts, count = itertools.accumulate((frame.npartitions for frame in frames), initial=0)
     frames = list(map(_as_concat_input, frames, starts))
