@@ -30,12 +30,14 @@ def git(*arguments: str) -> str | None:
 
 def due_steps(rotating: Sequence[Step], base: str | None, cache: Path | None) -> dict[Step, str]:
     """The steps that the change since `base` has to run, each with the reason."""
-    reasons = {step: find_reason(step, step_base(step, base, cache)) for step in rotating}
+    bases = {step: step_base(step, base, cache) for step in rotating}
+    reasons = {step: find_reason(step, bases[step], has_passed=bases[step] != base) for step in rotating}
     return {step: reason for step, reason in reasons.items() if reason}
 
 
-def find_reason(step: Step, base: str | None) -> str | None:
-    if step.turn == current_turn():
+def find_reason(step: Step, base: str | None, has_passed: bool) -> str | None:
+    """With `has_passed`, the step has passed at `base`, which is a commit of this change."""
+    if step.turn == current_turn() and (not has_passed or os.environ.get("STARLING_CI_TURN")):
         return f"it is turn {step.turn}"
     if base is None:
         return "the base is unknown: see STARLING_CI_BASE in CONTRIBUTING.md"

@@ -91,6 +91,17 @@ def test_a_step_that_has_passed_is_due_again_only_after_a_further_change(commit)
     assert due(cache) == {1, 2}
 
 
+def test_a_step_runs_once_in_its_turn(commit):
+    cache = Path(".git")
+    commit(240)
+    changes.record_pass(cache, ROTATING[1], changes.clean_head())
+    commit(1)
+    assert due(cache) == set()
+    for _ in TURNS:
+        commit(240)
+    assert 2 in due(cache)
+
+
 def test_a_long_change_keeps_its_first_commits(commit):
     commit(240, "folder-1/code")
     for _ in range(10):
