@@ -145,7 +145,7 @@ class Task:
     sources: object
     """For queries and their partitions: keeps alive the scattered tables that are needed to recompute them."""
     fingerprint: bytes | str | tuple[bytes, Any]
-    """In a resumable job: what identifies the value across runs. See `resume.hashing.fingerprint_of`."""
+    """In a resumable job: what identifies the value across runs. See `_resume/fingerprints/hashing.py`."""
     dataset: str
     """For an output that was read from a dataset or share: its name on the cluster."""
     submission: Any

@@ -187,7 +187,7 @@ def _report_to(task: Task, caller: Caller | None, action: str, name: str, detail
 
 
 def _matters(caller: Caller, action: str, name: str) -> bool:
-    """A library's own files do not. While it is imported, a library probes much, but only what it reads is an input."""
+    """False for a library's own files. While a library is imported, only the files that it reads count."""
     if caller.owner is Origin.LIBRARY and name.startswith(_LIBRARY_FOLDERS, 2 * (action == "read")):
         return os.getcwd().startswith(_LIBRARY_FOLDERS)
     if caller.top_level is not Origin.LIBRARY:

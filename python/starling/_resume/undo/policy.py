@@ -24,7 +24,6 @@ class UndoPolicy:
     def __init__(self, job: Job) -> None:
         self._job = job
         self.has_checked_files = False
-        self._undoes_finished = False
 
     def begin(self, is_other_program: bool) -> None:
         """The files of finished tasks stay if the script may rely on them: if it keeps track of its own progress, or
@@ -32,12 +31,12 @@ class UndoPolicy:
         job, effects = self._job, self._job.effects
         if not job.contents.changes:
             return
-        memory = job.read_note(_SCRIPT_MEMORY_NOTE)
+        memory, includes_finished = job.read_note(_SCRIPT_MEMORY_NOTE), False
         if memory is None and not is_other_program:
-            self._undoes_finished = job.options.is_from_start or (not job.options.resume_anyway and self._is_edited())
+            includes_finished = job.options.is_from_start or (not job.options.resume_anyway and self._is_edited())
         elif memory is not None:
             announce(f"the script {memory.decode(errors='replace')}, so the files of finished tasks stay in place")
-        effects.undo(self._undoes_finished)
+        effects.undo(includes_finished)
 
     def note_script_memory(self, description: str) -> None:
         self._job.write_note(_SCRIPT_MEMORY_NOTE, os.fsencode(description))
