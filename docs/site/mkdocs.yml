@@ -98,6 +98,9 @@ nav:
       - sizing.md
       - dashboard.md
       - command-line.md
+  - Reference:
+      - reference/python.md
+      - reference/native-frames.md
   - API:
       - api/index.md
       - api/client.md
