@@ -101,6 +101,8 @@ nav:
   - Reference:
       - reference/python.md
       - reference/native-frames.md
+      - reference/rust.md
+      - reference/from-dask.md
   - API:
       - api/index.md
       - api/client.md
