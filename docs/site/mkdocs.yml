@@ -103,6 +103,9 @@ nav:
       - reference/native-frames.md
       - reference/rust.md
       - reference/from-dask.md
+      - reference/sql.md
+      - reference/stores.md
+      - reference/clusters.md
   - API:
       - api/index.md
       - api/client.md
