@@ -4,7 +4,8 @@ A dataset's first output is the pickled value, in which futures are replaced by 
 returns that pickle, so that the ledger stores it along with the tasks that compute the other outputs.
 
 The publisher also makes the other outputs a share, whose name is the last piece of the value. Readers take their
-futures from that share, which keeps the results for as long as any of them needs them.
+futures from that share, which keeps the results for as long as any of them needs them. If an earlier
+release has published the dataset without one, each reader makes a share of copies.
 """
 
 from __future__ import annotations
@@ -101,7 +102,10 @@ class Datasets(MutableMapping[str, Any]):
             task.dataset = encoded
         tasks[0].wait()
         pieces = tasks[0].fetch().pieces(self._session)
-        tasks[1:] = self._open_share(pieces, len(tasks) - 1) or tasks[1:]
+        if shared := self._open_share(pieces, len(tasks) - 1):
+            tasks[1:] = shared
+        else:
+            shares.retain_when_finished(self._session, tasks[1:], _share_prefix(encoded))
         return load_with_futures(pieces, tasks, self._client)
 
     def _open_share(self, pieces: Sequence[Buffer], count: int) -> list[Task] | None:
@@ -118,9 +122,9 @@ class Datasets(MutableMapping[str, Any]):
         self._unpublish(name)
 
     def _unpublish(self, name: str) -> None:
-        # Only the futures of a dataset without a share are found, and need copies.
-        tasks = self._session.tasks_from(shared_names.encode(name))
-        is_retained = not tasks or name not in self or shares.retain(self._session, tasks)
+        # This finds only the futures of a dataset without a share that have no copies yet.
+        tasks = self._session.tasks_from(encoded := shared_names.encode(name))
+        is_retained = not tasks or name not in self or shares.retain(self._session, tasks, _share_prefix(encoded))
         self._rpc("unpublish", name)
         self._drop_orphaned_shares()
         if not is_retained:

@@ -80,6 +80,23 @@ def test_unpublishing_copies_the_results_of_a_dataset_without_a_share(client: Cl
 
 
 @pytest.mark.usefixtures("_without_shares")
+def test_a_reader_copies_the_results_of_a_dataset_without_a_share(client: Client, other: Client) -> None:
+    event = Event(client=client)
+    with Client(client.scheduler.address, set_as_default=False) as publisher:
+        wait(finished := publisher.submit(bytes, SIZE + 1))
+        waiting = publisher.submit(lambda: event.wait() and bytes(SIZE))
+        publisher.publish_dataset(parts=[waiting, finished, publisher.submit(int, waiting)])
+    *parts, failing = other.get_dataset("parts")
+    event.set()
+    assert type(failing.exception()) is ValueError
+    until(lambda: other._session.tasks_from("parts") == [failing._task])
+    client.unpublish_dataset("parts")
+    assert other.gather(other.map(len, parts)) == list(map(len, other.gather(parts))) == [SIZE, SIZE + 1]
+    del parts
+    until(lambda: not client._session.rpc("data_sets"))
+
+
+@pytest.mark.usefixtures("_without_shares")
 def test_unpublishing_does_not_wait_forever(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shares, "_RETAIN_SECONDS", 0.01)
     client.publish_dataset(stuck=client.submit(abs, -1, pure=False, resources={"missing": 1}))

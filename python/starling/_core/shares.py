@@ -6,12 +6,16 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
+import threading
 import uuid
+import weakref
 from collections.abc import Sequence
 from typing import Any, Final
 
 from starling._core.durations import deadline
 from starling._core.session import FINISHED, PENDING, RpcRequest, Session, Task
+from starling.errors import StarlingError
 
 PREFIX: Final = "starling.share/"
 _DONE_SUFFIX: Final = ".done"
@@ -59,13 +63,33 @@ def drop(session: Session, name: str) -> None:
         session.rpc("unpublish", name=name)
 
 
-def retain(session: Session, tasks: Sequence[Task]) -> bool:
+def retain_when_finished(session: Session, tasks: Sequence[Task], prefix: str) -> None:
+    """Calls :func:`retain` for the finished tasks, and on a thread for the others once all are done. The copy of a
+    pending task would lose its exception."""
+    pending = weakref.WeakSet(task for task in tasks if task.status == PENDING)
+    remaining = itertools.count(len(pending) - 1, -1)
+
+    def retain_rest() -> None:
+        # The client may have closed, or the dataset may be gone.
+        with contextlib.suppress(StarlingError):
+            retain(session, list(pending), prefix)
+
+    def note_done() -> None:
+        if not next(remaining):
+            threading.Thread(target=retain_rest, name="starling-dataset", daemon=True).start()
+
+    retain(session, [task for task in tasks if task not in pending], prefix)
+    for task in pending:
+        task.when_done(note_done)
+
+
+def retain(session: Session, tasks: Sequence[Task], prefix: str) -> bool:
     """Makes tasks from a dataset refer to copies of their outputs, which outlive it. Returns false if any was not
-    ready in time."""
+    ready in time. The name of their share begins with `prefix`."""
     is_complete = _wait(tasks, _RETAIN_SECONDS)
     if not (finished := [task for task in tasks if task.status == FINISHED]):
         return is_complete
-    name = create(session, finished)
+    name = create(session, finished, f"{prefix}.{uuid.uuid4().hex}")
     try:
         copies = open_tasks(session, name, len(finished)) or []
         _wait(copies, _RETAIN_SECONDS)
