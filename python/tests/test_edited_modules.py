@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import types
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -11,6 +12,8 @@ import pytest
 from nodes import TESTS, Nodes
 from user_program import UserProgram, user_program, write_files
 from waiting import TIMEOUT_SECONDS
+
+from starling._code import variable_states
 
 pytestmark = pytest.mark.timeout(2 * TIMEOUT_SECONDS)
 
@@ -163,6 +166,76 @@ def test_a_constant_that_the_client_has_assigned_is_reported(user: UserProgram) 
     assert user.run("model.LIMIT = 8; run(setattr, model, 'LIMIT', 8); call(lambda: model.LIMIT)") == 8
 
 
+STATE = """
+    import argparse, collections, dataclasses, functools, logging, pathlib, threading
+    @dataclasses.dataclass
+    class Config:
+        rate: int = 1
+        instances = 0
+        def __post_init__(self): Config.instances += 1
+        def set(self, rate): self.rate = rate
+        @functools.cached_property
+        def double(self): return 2 * self.rate
+    class Memo:
+        def __init__(self): self.entries = {}
+        def find(self, key): return self.entries.setdefault(key, key)
+    TABLE, NAMES, FOLDER, SIZE = {"a": {"b": [-1]}}, [], pathlib.Path("data"), len("four")
+    CONFIG, OPTIONS, MEMO, COUNTS, CACHE = Config(), argparse.Namespace(scale=1), Memo(), collections.Counter(), {}
+    LOG, LOCK, VERBOSE, _loaded = logging.getLogger("state"), threading.Lock(), False, None
+    def add(name): NAMES.append(name)
+    def table(out={}): out["a"] = TABLE["a"]
+    def names(names=NAMES): return names
+    def size(): return SIZE
+    def rate(): return CONFIG.rate
+    def ordinary(key):
+        global _loaded
+        _loaded = _loaded or [key]
+        cache = CACHE
+        if key not in cache:
+            cache[key] = MEMO.find(key)
+        with LOCK:
+            COUNTS[key] += 1
+        LOG.debug("%s", key)
+        return cache[key] * CONFIG.double * Config().rate
+"""
+CHANGES = {
+    "nested": ("state.TABLE['a']['b'][0] = -2", "state.table", "TABLE"),
+    "default": ("state.add('a')", "state.names", "NAMES"),
+    "computed": ("state.SIZE = 5", "model.size", "SIZE"),
+    "path": ("state.FOLDER /= 'new'", "lambda: state.FOLDER", "FOLDER"),
+    "method": ("state.CONFIG.set(2)", "functools.partial(state.rate)", "CONFIG.rate"),
+    "class": ("state.Config.rate = 2", "state.Config", "Config.rate"),
+    "namespace": ("state.OPTIONS.scale = 2", "lambda: getattr(state, 'OPTIONS')", "OPTIONS.scale"),
+    "function": ("state.size = lambda: 5", "model.size", "size"),
+    "before_import": ("state.SIZE = 5; importlib.reload(model)", "model.size", "SIZE"),
+    "ordinary": ("state.ordinary(1); state.LOG.setLevel(50)", "lambda: state.ordinary(2)", ""),
+    "unread": ("state.VERBOSE = True; state.add('a')", "model.size", ""),
+    "equal": ("state.TABLE = {'a': {'b': [-1]}}", "state.table", ""),
+    "by_value": ("NAMES = state.NAMES; NAMES.append(1)", "lambda: (NAMES, state.size())", ""),
+    "by_task": ("state.SIZE = 5; exec('def task(): state.SIZE = 5; state.size()')", "task", ""),
+}
+
+
+@pytest.mark.parametrize("kind", CHANGES)
+def test_a_changed_variable_is_reported_if_the_task_reads_it(user: UserProgram, kind: str) -> None:
+    change, task, variable = CHANGES[kind]
+    model = "def size():\n    from . import state\n    return state.size()"
+    import_package(user, f"changed_{kind}", state=STATE, model=model)
+    user.run(f"import functools; call(model.size); {change}; call({task}); call({task})")
+    if variable:
+        assert f"workers get {variable} from" in user.run("warned.pop()")
+
+
+def test_a_change_by_an_import_is_reported_unless_workers_repeat_it(user: UserProgram) -> None:
+    import_package(user, "registering", registry="RATE = 1\nNAMES = []")
+    extra = "from . import registry\nregistry.NAMES.append(1)\nregistry.RATE = 2"
+    write_files(user.folder, {"registering/extra.py": extra})
+    user.run("importlib.invalidate_caches(); from registering import extra")
+    assert user.run("call(lambda: (extra.registry.NAMES, registry.RATE)), warned") == [[[1], 2], []]
+    user.run("call(lambda: registry.NAMES)")
+    assert "the import of registering.extra has changed it" in user.run("warned.pop()")
+
+
 HELPER = "import os\nRATE = 1\nOTHER = 0\ndef rate(): return RATE\n"
 IMPORTERS = {
     "name": ("from .helper import RATE as value", "value"),
@@ -191,11 +264,20 @@ def test_a_module_that_has_kept_a_discarded_one_is_reported(user: UserProgram) -
     assert "discarded.model has got helper from modules that were edited" in user.run("warned.pop()")
 
 
-def test_a_local_cluster_warns_of_a_file_that_its_workers_would_import(tmp_path: Path) -> None:
-    with user_program(tmp_path, None, {"model.py": "TABLE = [1]"}) as user:
-        user.run("import model; Path(model.__file__).write_text('TABLE = [2]')")
-        user.run("Client(n_workers=1, threads_per_worker=1).close()")
+def test_a_local_cluster_warns_of_what_its_workers_would_import_differently(tmp_path: Path) -> None:
+    files = {"model.py": "TABLE = [1]", "early.py": "TABLE = [1]", "unused.py": "", "settings.py": SETTINGS}
+    with user_program(tmp_path, None, files) as user:
+        user.run(HELPERS.replace("connect()", "None"))
+        user.run("import early, model, settings, unused; edit(early, '1', '22')")
+        user.run("client = Client(n_workers=1, threads_per_worker=1); call(lambda: early.TABLE)")
+        assert "early.py was edited after its import, and local workers" in user.run("warned.pop()")
+        user.run("call(lambda: settings.GAIN); edit(unused, '', '#'); edit(model, '1', '22')")
+        assert user.run("call(lambda: model.TABLE)") == [22]
         assert "model.py was edited after its import, and local workers" in user.run("warned.pop()")
+        user.run("run(settings.configure, 3); settings.configure(3); call(lambda: settings.GAIN)")
+        assert user.run("warned, logged") == [[], []]
+        user.run("client.restart(); call(lambda: settings.GAIN); client.close()")
+        assert "workers get GAIN from" in user.run("warned.pop()")
 
 
 def test_the_bytecode_cache_shows_an_edit_before_the_import_of_starling(tmp_path: Path) -> None:
@@ -211,3 +293,14 @@ def test_the_bytecode_cache_shows_an_edit_before_the_import_of_starling(tmp_path
     """
     write_files(tmp_path, {"main.py": script, "edited.py": "TABLE = [1]", "same.py": SETTINGS})
     assert subprocess.check_output([sys.executable, tmp_path / "main.py"], text=True) == "True False\n"
+
+
+def test_changes_in_place_to_arrays_and_frames_are_found() -> None:
+    numpy, pandas = pytest.importorskip("numpy"), pytest.importorskip("pandas")
+    module = types.ModuleType("tables")
+    vars(module).update(ARRAY=numpy.zeros(9), FRAME=pandas.DataFrame({"a": [1.5], "b": ["x"]}))
+    assert not variable_states.find_changes("tables", module, ["ARRAY", "FRAME"])
+    assert module.FRAME.a.sum() > module.ARRAY.sum()
+    assert not variable_states.find_changes("tables", module, ["ARRAY", "FRAME"])
+    module.ARRAY[3], module.FRAME.loc[0, "b"] = 1, "y"
+    assert variable_states.find_changes("tables", module, ["ARRAY", "FRAME"]).keys() == {("ARRAY",), ("FRAME",)}

@@ -21,7 +21,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from typing import Any, Final, NamedTuple
 
-from starling._code import differences, imported_sources, importer, references
+from starling._code import differences, imported_sources, importer, references, variable_states
 from starling._code.differences import Changes
 from starling._code.imported_sources import FileContent
 from starling._code.importer import variables_of
@@ -44,8 +44,16 @@ class UserModule:
         if imported is not None and (imported.data == current.data or not self._is_patched(imported, current)):
             self.file = imported
         self.source, self.nbytes = self._source_of(self.file), self.file.nbytes
-        self.has_other_file = self.file.data != current.data
-        """True if the file had been edited since the import, when the catalog first saw the module."""
+        self._stamp: tuple[int, ...] = ()
+        self._has_other_file = False
+
+    def has_other_file(self) -> bool:
+        """True if the file has been edited since the import."""
+        with contextlib.suppress(OSError):
+            status = os.stat(self.source.path)
+            if self._stamp != (stamp := (status.st_ino, status.st_size, status.st_mtime_ns)):
+                self._stamp, self._has_other_file = stamp, FileContent.read(self.source.path).data != self.file.data
+        return self._has_other_file
 
     def _source_of(self, content: FileContent) -> Source:
         path, is_package = os.path.abspath(self.spec.origin or ""), self.spec.submodule_search_locations is not None
@@ -64,10 +72,8 @@ class UserModule:
 
     def may_be_patched(self) -> bool:
         """True if IPython may have replaced functions or variables since the module was read."""
-        with contextlib.suppress(OSError):
-            if _has_autoreload() and FileContent.read(self.source.path).data != self.file.data:
-                return True
-        return self.functions != differences.code_of_functions(self.module)
+        is_edited = _has_autoreload() and self.has_other_file()
+        return is_edited or self.functions != differences.code_of_functions(self.module)
 
     def _lacks_functions(self, code: types.CodeType) -> bool:
         own = [function for function in self.functions if function.co_filename == self.spec.origin]
@@ -126,7 +132,7 @@ class Catalog:
 
     def __init__(self) -> None:
         self.modules: dict[str, UserModule] = {}
-        self._folder = os.path.join(_program_folder(), "")
+        self._folder = os.path.join(imported_sources.program_folder(), "")
         self._library = tuple(
             os.path.join(os.path.realpath(sysconfig.get_path(it)), "") for it in ("stdlib", "purelib")
         )
@@ -185,20 +191,14 @@ class Catalog:
                     new = self.modules[name] = UserModule(module, spec, next(self._serials), file)
                     if previous and previous.source != new.source:
                         changed.append(name)
+                        if previous.spec is spec:
+                            variable_states.add(name, module)
                         version = _Version(new.serial, previous.source, previous.module is not module)
                         self._history.setdefault(name, collections.deque(maxlen=_HISTORY_MAX)).append(version)
         if changed:
             self._changes.clear()
         for name in (self._last_name, *self.modules):
             self._watch(sys.modules, name, imported.get(name))
-        return changed
-
-    def changed_constants(self, name: str) -> list[str]:
-        """The constants of a module that have other values here than in its source. The others are watched."""
-        constants, variables = self.modules[name].constants, variables_of(self.modules[name].module)
-        changed = differences.changed_constants(constants, variables)
-        for constant in constants.keys() - changed:
-            self._watch(variables, constant, variables.get(constant))
         return changed
 
     def stale_variables(self, name: str) -> list[str]:
@@ -253,7 +253,7 @@ class Catalog:
             seen |= pending
             names = {name for reference in pending for name in self._resolve(reference)}
             if references.DYNAMIC in seen:
-                strings = {it[1:] for it in seen if it.startswith("'")}
+                strings = {it[1:] for it in seen if it.startswith(references.STRING)}
                 names |= {name for name in self.modules if name in strings or f"{name.rpartition('.')[0]}." in strings}
             pending = set()
             for name in names - sources.keys():
@@ -286,17 +286,6 @@ def is_importable(name: str, path: Sequence[str]) -> bool:
     """True if a process of this interpreter with this `sys.path` finds a top-level module."""
     finders = (it for it in sys.meta_path if it is not imported_sources.recorder and hasattr(it, "find_spec"))
     return any(finder.find_spec(name, path if finder is PathFinder else None, None) for finder in finders)
-
-
-def _program_folder() -> str:
-    """The folder of the script, or the one in which a notebook or an interactive interpreter was started."""
-    main = variables_of(sys.modules.get("__main__"))
-    script = main.get("__file__")
-    if not isinstance(script, str) or not os.path.isfile(script) or "_dh" in main:
-        return os.path.realpath(str((main.get("_dh") or [os.curdir])[0]))
-    # With `python -m package.module`, the package belongs to the program.
-    depth = getattr(main.get("__spec__"), "name", "").count(".")
-    return os.path.normpath(os.path.join(os.path.dirname(os.path.realpath(script)), *[os.pardir] * depth))
 
 
 @functools.cache

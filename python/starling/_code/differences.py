@@ -13,8 +13,8 @@ import types
 from collections.abc import Iterable, Iterator, Mapping, Set
 from typing import Any, Final, NamedTuple
 
-from starling._code import references
 from starling._code.importer import variables_of
+from starling._code.name_uses import nested_code
 
 _BYTECODE_HEADER_BYTES: Final = 16
 _ASSIGN_ANY_NAME: Final = frozenset(("exec", "globals", "locals", "setattr", "vars"))
@@ -40,7 +40,7 @@ def code_of_functions(module: object) -> list[types.CodeType]:
 
 def lacks_functions(code: types.CodeType, functions: Iterable[types.CodeType]) -> bool:
     """True if one of these functions is not in the code of a module."""
-    return not set(map(_behavior, functions)) <= set(map(_behavior, references.nested_code(code)))
+    return not set(map(_behavior, functions)) <= set(map(_behavior, nested_code(code)))
 
 
 def _behavior(code: types.CodeType) -> tuple[object, ...]:
@@ -62,12 +62,12 @@ def differs_from_bytecode(code: types.CodeType, cached: str | None, read_at: flo
 def constants_of(tree: ast.Module, code: types.CodeType) -> dict[str, object]:
     """The variables that the import of a module leaves at an immutable literal, other than counters and caches."""
     has_star = any(type(node) is ast.alias and node.name == "*" for node in _import_time_nodes(tree))
-    if has_star or any(_ASSIGN_ANY_NAME.intersection(each.co_names) for each in references.nested_code(code)):
+    if has_star or any(_ASSIGN_ANY_NAME.intersection(each.co_names) for each in nested_code(code)):
         return {}
     stores = collections.Counter(step.argval for step in dis.get_instructions(code) if step.opname in _STORES)
     called = _used_names(_import_time_nodes(tree))
     with_setter, computed = set(), set()
-    for function in list(references.nested_code(code))[1:]:
+    for function in list(nested_code(code))[1:]:
         if _STORE_GLOBAL in function.co_code[::2]:
             stored, loaded = _operands(function, "STORE_GLOBAL"), _operands(function, "LOAD_GLOBAL")
             with_setter |= stored

@@ -13,10 +13,14 @@ import types
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
+from starling._code.name_uses import nested_code, uses_of
 from starling._protocol.wire import Buffer
 
 DYNAMIC: Final = "<dynamic>"
 """Among references: the code imports modules by computed names."""
+STRING: Final = "'"
+ATTRIBUTE: Final = "."
+WRITTEN: Final = "="
 _IMPORT_FUNCTIONS: Final = ("import_module", "__import__")
 _IMPORT_NAME: Final = dis.opmap["IMPORT_NAME"]
 _PICKLE_START: Final = b"\x80\x05"
@@ -27,8 +31,8 @@ _NESTED_PICKLE: Final = re.compile(rb"\x80[\x04\x05]\x95.{4}\0{4}", re.DOTALL)
 class Scanner:
     """Searches pickles for some top-level modules and their submodules.
 
-    A reference is the name of a module, or of a member of one, or `package.*`, or a string that a dynamic import may
-    use, which starts with a quote.
+    A reference is the name of a module, or of a member of one, or `package.*`. After a prefix, it is a `STRING` that a
+    dynamic import may use, or an `ATTRIBUTE` that a function in the pickle reads, or a name that is `WRITTEN` there.
     """
 
     def __init__(self, top_level_names: Iterable[str]) -> None:
@@ -46,7 +50,7 @@ class Scanner:
         for piece in pieces:
             if piece[:2] == _PICKLE_START and (strings := self._string.findall(piece)):
                 names = {name.decode(errors="replace") for name in set(strings)}
-                found |= {f"'{name}" for name in names}
+                found |= {STRING + name for name in names}
                 file = io.BytesIO(piece)
                 for start in [0, *(nested.start() for nested in _NESTED_PICKLE.finditer(piece, 1))]:
                     file.seek(start)
@@ -79,7 +83,7 @@ class _Recorder(pickle.Unpickler):
         self._found = found
 
     def find_class(self, module: str, name: str) -> Any:
-        self._found.add(DYNAMIC if name in _IMPORT_FUNCTIONS else module)
+        self._found.add(DYNAMIC if name in _IMPORT_FUNCTIONS else f"{module}.{name.partition('.')[0]}")
         if not module.startswith(("cloudpickle.", "starling._pickles")):
             return _Stub
         if name == "_builtin_type":
@@ -93,6 +97,8 @@ class _Recorder(pickle.Unpickler):
 
 def _record_function(found: set[str], code: types.CodeType, variables: dict[str, Any], *_: Any) -> Any:
     found |= _function_imports(code, variables.get("__package__") or "")
+    uses = uses_of(code)
+    found.update((ATTRIBUTE + name for name in uses.attributes), (WRITTEN + name for name in uses.written))
     return _Stub
 
 
@@ -112,7 +118,7 @@ def imports_of(code: types.CodeType, package: str) -> frozenset[str]:
     if DYNAMIC in found:
         constants = (constant for each in nested_code(code) for constant in each.co_consts)
         items = (item for it in constants for item in (it if isinstance(it, tuple | frozenset) else [it]))
-        found.update(f"'{text}" for text in items if isinstance(text, str))
+        found.update(STRING + text for text in items if isinstance(text, str))
         # The name is often made from `__name__`.
         found.add(f"{package}.*")
     return frozenset(found)
@@ -129,11 +135,3 @@ def import_statements(code: types.CodeType, package: str) -> Iterator[str]:
             base = package.rsplit(".", level.argval - 1)[0] if level.argval else ""
             yield (name := ".".join(filter(None, (base, step.argval))))
             yield from (f"{name}.{member}" for member in members.argval or ())
-
-
-def nested_code(code: types.CodeType) -> Iterator[types.CodeType]:
-    """The code, and that of the functions and classes in it."""
-    yield code
-    for constant in code.co_consts:
-        if isinstance(constant, types.CodeType):
-            yield from nested_code(constant)

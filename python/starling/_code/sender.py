@@ -24,6 +24,7 @@ from starling._code import importer
 from starling._code.catalog import Catalog, is_importable
 from starling._code.imported_sources import SOURCE_BYTES_MAX
 from starling._code.references import Scanner
+from starling._code.state_check import StateCheck
 from starling._protocol import bundle_format, call_bundles, call_format, error_format
 from starling._protocol.bundle_format import Bundle, Environment, Source
 from starling._protocol.call_format import PickledCall
@@ -60,8 +61,12 @@ class CodeSender:
         """The `sys.path` of the workers, if all belong to a local cluster."""
         self._lock = threading.RLock()
         self._catalog: Catalog | None = None
+        self._state: StateCheck | None = None
         self._is_enabled: Callable[[], bool] = lambda: True
-        # `None` while there is no module that a worker could lack.
+        # The top-level names of the user's modules that all workers have, and whether there are others.
+        self._local_packages: set[str] = set()
+        self._sends_modules = False
+        # `None` while the user has no modules.
         self._scanner: Scanner | None = None
         self._is_active = False
         self._function_references: dict[bytes, frozenset[str]] = {}
@@ -87,6 +92,7 @@ class CodeSender:
             self.local_path = local_path
             self._is_active |= environment is not None
             self._catalog = (self._catalog or Catalog()) if is_enabled else None
+            self._state = (self._state or StateCheck(self._catalog)) if self._catalog else None
             self._is_enabled = is_enabled or self._is_enabled
             self._update(warns=False)
 
@@ -101,8 +107,8 @@ class CodeSender:
             self._update(warns=True)
 
     def is_needed(self) -> bool:
-        """False if no call can need a bundle."""
-        return self._is_active or bool(importer.visible)
+        """False if no call can need a bundle or a warning."""
+        return self._is_active or self._scanner is not None or bool(importer.visible)
 
     def note_restart(self) -> None:
         """The workers' processes have been replaced, and import their own files again."""
@@ -110,6 +116,8 @@ class CodeSender:
         self._warned = {topic for topic in self._warned if not topic.startswith("reload ")}
         with self._lock:
             self._set_ups = {key: sources for key, sources in self._set_ups.items() if key[1] is None}
+            if self._state is not None:
+                self._state.note_restart()
 
     def note_run(self, function: Callable[..., Any], call: PickledCall) -> None:
         """Remembers the modules in which `Client.run` may leave state, until the same call is repeated."""
@@ -126,6 +134,9 @@ class CodeSender:
     def _note_set_up(self, key: tuple[str, Hashable], call: PickledCall | None) -> None:
         bundle = self._bundle_of_call(call) if call is not None and self.is_needed() else None
         with self._lock:
+            if call is not None and self._state is not None and self._scanner is not None:
+                head, arguments = call_bundles.split_head(call[0][0])
+                self._state.note_set_up([call_bundles.function_pickle(head), arguments, *call[0][1:]], key[1] is None)
             self._set_ups.pop(key, None)
             if bundle is not None and bundle.sources and len(self._set_ups) < _SET_UPS_MAX:
                 self._set_ups[key] = bundle.sources
@@ -136,21 +147,17 @@ class CodeSender:
             names = {name.partition(".")[0] for name in self._catalog.modules} if self._catalog else set()
             path = self.local_path
             shared = set() if path is None else {name for name in names if is_importable(name, path)}
-            self._scanner = Scanner(names) if names - shared else None
-            self._is_active |= self._scanner is not None
+            self._local_packages, self._sends_modules = shared, names != shared
+            self._scanner = Scanner(names) if names else None
+            self._is_active |= self._sends_modules
             self._function_references.clear()
             self._bundles.clear()
             self._checked.clear()
+            if self._state is not None:
+                self._state.forget_calls()
             if changed:
                 self.version = self.reloads = os.urandom(8)
                 self._may_have_stale_set_ups = True
-            modules = self._catalog.modules if self._catalog else {}
-            edited = [(name, it.source.path) for name, it in modules.items() if it.has_other_file]
-        for name, file in edited:
-            if name.partition(".")[0] in shared:
-                advice = f"call importlib.reload({name}) and client.restart() to run the same code"
-                text = f"{file} was edited after its import, and local workers import the file itself: {advice}"
-                self._warn_once(f"file {name}", text)
         for name in changed:
             if warns and name.partition(".")[0] in shared:
                 advice = "the workers keep the version that they have imported: call client.restart()"
@@ -160,7 +167,9 @@ class CodeSender:
         """Adds the holder of the call's bundle to its inputs, unless it has that already."""
         if self._may_have_stale_set_ups:
             self._check_set_ups()
-        if not call[0] or self.holder_among(call[1]) or (bundle := self._bundle_of_call(call)) is None:
+        if not call[0] or self.holder_among(call[1]):
+            return call
+        if (bundle := self._bundle(self._check_state(self._references_of(call)), call[1])) is None:
             return call
         return call_bundles.attach_input(call, bundle, self._holder(session, bundle))
 
@@ -170,8 +179,7 @@ class CodeSender:
         bundle = self._bundle_of_call(call) if self.is_needed() else None
         if bundle is None:
             return call[0]
-        # The call may be about to assign the constants.
-        self._check_modules(bundle, checks_constants=False)
+        self._check_modules(bundle)
         return call_bundles.attach_trailer(call[0], bundle, sets_up)
 
     def embed_in_arguments(self, pieces: list[Buffer], actor: Task | None) -> list[Buffer]:
@@ -179,7 +187,7 @@ class CodeSender:
         self.refresh()
         if not self.is_needed():
             return pieces
-        bundle = self._bundle(self._scan(pieces), [])
+        bundle = self._bundle(self._check_state(self._scan(pieces)), [])
         known = self._contents[actor.code].sources if actor is not None and actor.code is not None else {}
         if bundle is None or bundle.sources.items() <= known.items():
             return pieces
@@ -188,7 +196,7 @@ class CodeSender:
     def holder_for(self, session: Session, pieces: Sequence[Buffer], inputs: Iterable[Task] = ()) -> Task | None:
         """The holder of the modules that a serialized value and these tasks need, if any."""
         self.refresh()
-        bundle = self._bundle(self._scan(pieces), inputs) if self.is_needed() else None
+        bundle = self._bundle(self._check_state(self._scan(pieces)), inputs) if self.is_needed() else None
         return self._holder(session, bundle) if bundle is not None and bundle.sources else None
 
     def holder_among(self, inputs: Sequence[Any]) -> Task | None:
@@ -197,7 +205,7 @@ class CodeSender:
 
     def may_refer(self, pickles: Iterable[bytes]) -> bool:
         """False if none of these pickles needs a module."""
-        return self._scanner is not None and self._scanner.may_refer(b"".join(pickles))
+        return self._sends_modules and self._scanner is not None and self._scanner.may_refer(b"".join(pickles))
 
     def adopt(self, holder: Task, encoded: Buffer) -> Bundle:
         """Registers the holder of a data set, which another client may have published."""
@@ -206,27 +214,46 @@ class CodeSender:
         return bundle
 
     def _bundle_of_call(self, call: PickledCall) -> Bundle | None:
-        pieces, inputs = call
+        return self._bundle(self._references_of(call), call[1])
+
+    def _references_of(self, call: PickledCall) -> frozenset[str]:
         if self._scanner is None:
-            return self._bundle(frozenset(), inputs)
+            return frozenset()
+        pieces = call[0]
         head, arguments = call_bundles.split_head(pieces[0])
         if (found := self._function_references.get(head)) is None:
             found = self._scan([call_bundles.function_pickle(head)])
             if len(head) <= _CACHEABLE_BYTES_MAX:
                 _remember(self._function_references, head, found)
-        return self._bundle(found | self._scan([arguments, *pieces[1:]]), inputs)
+        if not self._sends_modules and self._state is not None:
+            # Only warnings depend on these, so a sample of many calls is enough.
+            if not self._state.is_due():
+                return found
+            with self._lock, self._state.spending_time():
+                return found | self._scan([arguments, *pieces[1:]])
+        return found | self._scan([arguments, *pieces[1:]])
+
+    def _check_state(self, found: frozenset[str]) -> frozenset[str]:
+        """Warns if a task with these references would not see what this program sees. Returns them."""
+        if found and (state := self._state) is not None and state.is_due(found) and self._is_enabled():
+            with self._lock:
+                for topic, text in state.find_warnings(found, self._local_packages):
+                    self._warn_once(topic, text)
+        return found
 
     def _scan(self, pieces: Iterable[Buffer]) -> frozenset[str]:
         return frozenset(() if (scanner := self._scanner) is None else scanner.scan(pieces))
 
     def _bundle(self, found: frozenset[str], inputs: Iterable[Any]) -> Bundle | None:
+        found = found if found and self._sends_modules and self._is_enabled() else frozenset()
+        if not (found or self._is_active or importer.visible or self.is_in_task or bundle_format.running.get()):
+            return None
         # The inputs of other clients are refused later.
         holders = dict.fromkeys([task.code for task in inputs if task.code is not None])
         inherited = [self._contents[holder] for holder in holders if holder in self._contents]
         parent = importer.active_bundle() if self.is_in_task else bundle_format.running.get()
         if not (found or inherited or parent or self.environment):
             return None
-        found = found if found and self._is_enabled() else frozenset()
         key = found, (*[bundle.digest for bundle in inherited], parent.digest if parent else b"")
         with self._lock:
             if key not in self._bundles:
@@ -258,7 +285,7 @@ class CodeSender:
             _announce(f"sending modules to workers that lack them: {', '.join(new)}")
         return sources
 
-    def _check_modules(self, bundle: Bundle, checks_constants: bool) -> None:
+    def _check_modules(self, bundle: Bundle) -> None:
         """Warns of the modules that differ here from what workers get by importing their sources."""
         if (catalog := self._catalog) is None:
             return
@@ -266,19 +293,15 @@ class CodeSender:
             for name, source in bundle.sources.items():
                 if self._checked.get(name) == source:
                     continue
-                self._checked |= {name: source} if checks_constants else {}
+                self._checked[name] = source
                 if (module := catalog.modules.get(name)) is None or module.source != source:
                     continue
-                is_set_up = any(name in sources for sources in self._set_ups.values())
                 reload = f"call importlib.reload({name}) to run the same code here"
                 if module.is_edited:
                     text = f"{source.path} was edited after its import, and workers get it as it is now: {reload}"
                 elif stale := catalog.stale_variables(name):
                     text = f"{name} has got {_listed(stale)} from modules that were edited since, and workers get "
                     text += f"the new versions: {reload}"
-                elif checks_constants and not is_set_up and (changed := catalog.changed_constants(name)):
-                    text = f"workers get {_listed(changed)} from {source.path}, which has other values than this "
-                    text += f"program: if you have edited it, {reload}, and otherwise set them by client.run"
                 else:
                     continue
                 self._warn_once(f"{hash(source)} {text}", text)
@@ -302,7 +325,7 @@ class CodeSender:
     def _holder(self, session: Session, bundle: Bundle) -> Task:
         with self._lock:
             if not bundle.sources.items() <= self._checked.items():
-                self._check_modules(bundle, checks_constants=True)
+                self._check_modules(bundle)
             holder = self._holders.get(bundle.digest)
             # A restart cancels all tasks.
             if holder is None or holder.failure is not None:

@@ -8,6 +8,7 @@ import socket
 import sys
 
 from starling import _os
+from starling._code import imported_sources
 from starling._core import task_context
 from starling._protocol.wire import Connection
 from starling._worker import ending, environment, slot
@@ -37,6 +38,7 @@ def main() -> None:
         from starling._resume.observing import hooks
 
         hooks.install_in_worker()
+    imported_sources.recorder.tracks_variables = False
     environment.prepare()
     slot.serve(Connection(node_socket))
     ending.finish()
