@@ -1,16 +1,18 @@
 """The promise of resuming, for generated programs.
 
-    python tests/resume_programs.py [--package FOLDER] FIRST_SEED COUNT
+    python tests/resume_programs.py [--package FOLDER] [--datasets] FIRST_SEED COUNT
 
 A seed gives a script, its files, the points at which all its processes are killed, and an edit. The resumed run must
 leave the result and the folder of one unbroken run on the original folder with that edit, or stop with `ResumeError`
-and change nothing. Without an edit it must skip the finished tasks.
+and change nothing. Without an edit it must skip the finished tasks. With `--datasets`, the tasks are those of
+`to_parquet` or `to_zarr`, which needs xarray and zarr.
 """
 
 from __future__ import annotations
 
 import argparse
 import dataclasses
+import gzip
 import os
 import random
 import subprocess
@@ -43,6 +45,9 @@ READERS = {
     "cache": "load_table()",
     "plugin": "importlib.import_module('plugin').NAME",
     "optional module": "str(bool(importlib.util.find_spec('local_settings')))",
+    "tree": "str(sorted(map(str, Path('extra').rglob('*'))))",
+    "size": "str(os.path.getsize('table.txt'))",
+    "thread": "ThreadPoolExecutor().submit(Path('table.txt').read_text).result()",
 }
 WRITERS = {
     "file": "Path('out', f'{item}.txt').write_text(value)",
@@ -50,6 +55,9 @@ WRITERS = {
     "renamed file": "Path(f'out/{item}.tmp').write_text(value); os.replace(f'out/{item}.tmp', f'out/{item}.done')",
     "new folder": "os.makedirs(f'plots/{item}'); Path(f'plots/{item}/plot').write_text(value * 20_000)",
     "row": "with open(RESULTS, 'a') as file: print(item, value, file=file)",
+    "compressed row": "with gzip.open('log.gz', 'at') as file: print(item, value, file=file)",
+    "copied folder": "shutil.copytree('extra', f'copies/{item}')",
+    "archive": "with zipfile.ZipFile(f'out/{item}.zip', 'a') as file: file.writestr(zipfile.ZipInfo('v'), value)",
     "counter": "(path := Path('counts', str(item))).write_text(str(int(path.read_text()) + 1))",
     "shared file": "Path('status').write_text(str(item)); Path('status').write_text('busy')",
     "temporary file": "with tempfile.TemporaryDirectory(dir='.') as folder: Path(folder, 'part').write_text(value)",
@@ -70,8 +78,34 @@ SUBMISSIONS = (
     "client.submit(list, [client.submit(process, it, pure=False) for it in items]).result()",
     "dask.delayed(list)([dask.delayed(process, pure=True)(it) for it in items]).compute()",
 )
+DATASET_SUBMISSIONS = (
+    "to_parquet(items)",
+    "to_parquet(items, overwrite=True, write_metadata_file=True)",
+    "to_parquet(items, overwrite=True, partition_on='key')",
+    "to_parquet(items[:2], overwrite=True), to_parquet(items[2:], append=True)",
+    "to_zarr(items)",
+    "to_zarr(items, mode='w')",
+    "to_zarr(items[:2], mode='w'), to_zarr(items[2:], append_dim='t')",
+)
+DATASET_FUNCTIONS = """
+def to_parquet(items, **options):
+    import dask.dataframe as dd, pandas as pd
+    def rows(item):
+        return pd.DataFrame({'key': [item % 2], 'crc': [zlib.crc32(process(item).encode())]})
+    dd.from_map(rows, items, meta={'key': int, 'crc': int}).to_parquet('data', write_index=False, **options)
+    return sorted(pd.read_parquet('data').crc)
+
+def to_zarr(items, **options):
+    import dask.array as da, numpy as np, xarray as xr
+    def block(items):
+        return np.array([zlib.crc32(process(int(items[0])).encode())])
+    values = da.from_array(np.array(items), 1).map_blocks(block, meta=np.array([0]))
+    xr.Dataset({'v': ('t', values)}).to_zarr('data', consolidated=False, **options)
+    return xr.open_zarr('data', chunks=None, consolidated=False).v.values.tolist()
+"""
 SCRIPT = """\
-import functools, glob, importlib.util, logging, os, posix, shutil, tempfile, time
+import functools, glob, gzip, importlib.util, logging, os, posix, shutil, tempfile, time, zipfile, zlib
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 import dask, model
 from starling import Client
@@ -99,8 +133,8 @@ def process(item):
     return value
 
 def summarize():
-    return sorted((path, Path(path).read_text()[:99]) for path in glob.glob('out/*') + glob.glob('plots/*/*'))
-
+    return sorted((path, Path(path).read_bytes()[:99]) for path in glob.glob('out/*') + glob.glob('plots/*/*'))
+{functions}
 if __name__ == '__main__':
     client = Client(n_workers=1, threads_per_worker={threads}, dashboard_address=None)
     items = {items}
@@ -128,6 +162,9 @@ EDITS: dict[str, Callable[[Path], object]] = {
     "cache": write("table.txt", "TABLE"),
     "plugin": write("plugin.py", "NAME = 'second'\n"),
     "optional module": write("local_settings.py", ""),
+    "tree": write("extra/c", ""),
+    "size": write("table.txt", "a longer table"),
+    "thread": write("table.txt", "TABLE"),
     "dropped item": replace_in_script("    print(items", "    items = items[1:]\n    print(items"),
     "new code": replace_in_script("version 1", "version 2"),
     "new input": write(f"in/{ITEMS}.txt", "new"),
@@ -145,7 +182,7 @@ class Case:
     edit: str | None
 
     @classmethod
-    def generate(cls, seed: int) -> Case:
+    def generate(cls, seed: int, has_dataset: bool) -> Case:
         generator = random.Random(seed)
         readers = generator.sample(sorted(READERS), generator.randint(1, 3))
         writers = generator.sample(sorted(WRITERS.keys() - {generator.choice(CONSUMERS)}), generator.randint(1, 3))
@@ -160,7 +197,8 @@ class Case:
             threads=threads,
             items=generator.choice(ITEM_LISTS),
             setup=generator.choice(SETUPS),
-            submission=generator.choice(SUBMISSIONS),
+            submission=generator.choice(DATASET_SUBMISSIONS if has_dataset else SUBMISSIONS),
+            functions=DATASET_FUNCTIONS * has_dataset,
         )
         kill_points = [generator.randint(4, 2 * ITEMS + 1), *[generator.randint(1, 4)] * generator.randint(0, 1)]
         return cls(script, threads, kill_points, edit)
@@ -173,10 +211,14 @@ def create(root: Path, case: Case) -> Path:
     return root / "job"
 
 
+def lines_of(path: Path) -> list[bytes]:
+    return sorted((gzip.decompress if path.suffix == ".gz" else bytes)(path.read_bytes()).splitlines())
+
+
 def snapshot(folder: Path) -> dict[str, object]:
     """Tasks append their rows in any order."""
     return {
-        str(path.relative_to(folder)): "folder" if path.is_dir() else sorted(path.read_text().splitlines())
+        str(path.relative_to(folder)): "folder" if path.is_dir() else lines_of(path)
         for path in folder.rglob("*")
         if "__pycache__" not in path.parts
     }
@@ -209,9 +251,9 @@ def run(folder: Path, package: Path, resumes: bool, edit: str | None = None, kil
     return Outcome(process.returncode, result.read_text(), messages.read_text(), points.read_text())
 
 
-def check(seed: int, root: Path, package: Path = PACKAGE) -> None:
+def check(seed: int, root: Path, package: Path = PACKAGE, has_dataset: bool = False) -> None:
     """Raises `AssertionError` if the promise is broken."""
-    case = Case.generate(seed)
+    case = Case.generate(seed, has_dataset)
     original, folder = create(root / "unbroken", case), create(root / "resumed", case)
     killed = [run(folder, package, True, kill_at=case.kill_points[0])]
     # A second kill may come before the edit, or after it.
@@ -244,13 +286,14 @@ def check(seed: int, root: Path, package: Path = PACKAGE) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--package", type=Path, default=PACKAGE, help="the folder that has the package `starling`")
+    parser.add_argument("--datasets", action="store_true", help="write Parquet files and Zarr stores")
     parser.add_argument("first_seed", type=int)
     parser.add_argument("count", type=int)
     options, failures = parser.parse_args(), 0
     for seed in range(options.first_seed, options.first_seed + options.count):
         with tempfile.TemporaryDirectory() as root:
             try:
-                check(seed, Path(root), options.package)
+                check(seed, Path(root), options.package, options.datasets)
             except AssertionError as error:
                 failures += 1
                 print(error, flush=True)

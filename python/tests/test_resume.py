@@ -368,6 +368,14 @@ def test_a_package_that_was_installed_again_stops_the_run(
         run(repr)
 
 
+def test_another_release_of_starling_resumes(run: Runs, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (metadata := tmp_path / "starling_cluster-0.1.0.dist-info").mkdir()
+    monkeypatch.syspath_prepend(tmp_path)
+    run(mapped(run.work, [1]))
+    metadata.rename(tmp_path / "starling_cluster-9.0.0.dist-info")
+    assert (run(mapped(run.work, [1])), run.calls) == ([1], 0)
+
+
 class Target:
     def __init__(self, work: Counted) -> None:
         self.work = work

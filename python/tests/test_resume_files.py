@@ -169,6 +169,25 @@ def test_an_append_that_the_journal_forgets_is_named(runs: Runs, tmp_path: Path)
             program()
 
 
+@pytest.mark.parametrize("is_lazy", [False, True])
+def test_a_half_done_write_that_the_script_skips_stops_the_next_step(runs: Runs, store: Store, is_lazy: bool) -> None:
+    def write_missing(*names: str) -> None:
+        for name in names:
+            if not Path(store / name).exists():
+                dask.compute(costly(runs, rows()).to_parquet(store / name, compute=not is_lazy))
+
+    runs.crash(lambda: write_missing("first", "second"), PARTS + 2)
+    for step in (
+        lambda: write_missing("second", "third"),
+        lambda: costly(runs, dd.read_parquet(store / "second")).compute(),
+    ):
+        with pytest.raises(ResumeError, match=r"has left a write to [^,]*second half done"):
+            runs.run(step)
+    assert (store.files("third"), (runs.folder / "log").read_text()) == ([], "")
+    with pytest.raises(ResumeError, match=r"has left a write to [^,]*second half done"):
+        runs.run(lambda: None, finish=True)
+
+
 @pytest.mark.parametrize("options", [{"append": True}, {"partition_on": "key"}], ids=lambda it: "-".join(it))
 def test_other_data_never_replaces_a_finished_write(runs: Runs, store: Store, options: dict[str, Any]) -> None:
     runs.run(lambda: write(store, costly(runs, rows()), **options))

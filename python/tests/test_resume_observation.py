@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import functools
 import os
@@ -154,6 +155,38 @@ def test_a_database_that_a_task_only_reads_is_an_input(job: Job) -> None:
         assert [job.run(function) for _ in range(2)] == [([(version,)], 1), ([(version,)], 0)]
 
 
+def test_a_database_that_has_lost_the_rows_of_finished_tasks_stops_the_run(job: Job) -> None:
+    def execute(statement: str) -> None:
+        with contextlib.closing(sqlite3.connect(job.folder / "db")) as database, database:
+            database.execute(statement)
+
+    insert = "db = sqlite3.connect(folder + b'/db'); db.execute('INSERT INTO t VALUES (1)'); db.commit(); db.close()"
+    function = by_value(f"import sqlite3\ndef f(): {insert}")
+    execute("CREATE TABLE t (x)")
+    assert [job.run(function, [1, 2])[1] for _ in range(2)] == [2, 0]
+    with Client(job.cluster, resume=job.folder / "journal") as client:
+        execute("DELETE FROM t WHERE rowid = 1")
+        with pytest.raises(ResumeError, match="db, which has lost rows since"):
+            client.submit(abs, 1)
+    (job.folder / "db").unlink()
+    with pytest.raises(ResumeError, match="db, which has lost rows since"):
+        job.run(function, [1, 2])
+
+
+def test_another_working_directory_is_refused_unless_the_job_has_moved(
+    job: Job, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    function = by_value("def f(): print(item, file=open(folder + b'/old/rows', 'a'))")
+    (job.folder / "old").mkdir()
+    monkeypatch.chdir(job.folder / "old")
+    job.run(function)
+    monkeypatch.chdir(job.folder)
+    with pytest.raises(ResumeError, match=r"in the working directory .*/old: run the program there"):
+        job.run(function)
+    monkeypatch.chdir((job.folder / "old").rename(job.folder / "new"))
+    assert (job.run(function)[1], (job.folder / "new/rows").read_text()) == (0, "0\n")
+
+
 def test_a_lost_record_of_a_task_invalidates_its_dependents(job: Job) -> None:
     def program(client: Client) -> Any:
         large = client.submit(by_value("def f(): return open(path).read() * 10**7"), os.fsencode(job.folder), 0)
@@ -190,10 +223,34 @@ def test_a_large_input_that_the_job_overwrites_is_never_changed_twice(job: Job) 
     assert [(job.folder / item).stat().st_size for item in "012"] == [LARGE + 1] * 3
 
 
-def test_a_script_that_skips_finished_outputs_keeps_them(job: Job) -> None:
+def test_another_task_is_stopped_before_it_changes_an_overwritten_input(job: Job) -> None:
+    function = by_value("def f(): data = open(path[:-1]).read(); open(path[:-1], 'w').write(data + '.')")
+    (job.folder / "a").write_text(" " * LARGE)
+    job.run(function, ["a1"])
+    with pytest.raises(ResumeError, match=r"writes over its own input .*/a, which"):
+        job.run(function, ["a2"])
+    assert (job.folder / "a").stat().st_size == LARGE + 1
+    assert job.run(function, ["a1", "a3"], finish=True)[1] == 1
+
+
+def test_rows_that_a_script_has_seen_before_its_client_are_not_dropped(job: Job) -> None:
+    function = by_value("def f(): print(open(path).read(), file=open(folder + b'/rows', 'a'))")
+    for item in "abc":
+        (job.folder / item).write_text(item)
+    job.run(function, "ab")
+    (job.folder / "b").write_text("B")
+    with pytest.raises(ResumeError, match=r"an earlier run has written .*/rows, and this run has not"):
+        job.run(function, "bc", finish=True)
+    assert job.run(function, "abc", finish=True)[1] == 0
+    assert sorted((job.folder / "rows").read_text().split()) == ["B", "a", "c"]
+
+
+def test_a_script_that_skips_finished_outputs_keeps_them(job: Job, capsys: pytest.CaptureFixture[str]) -> None:
     function = by_value("def f(): open(path, 'w').write('half'); assert item < 2")
     with pytest.raises(AssertionError):
         job.run(function, [0, 1, 2])
+    job.run(function, [])
+    assert "/2 unfinished, and this run has not written it" in capsys.readouterr().err
     with pytest.raises(ResumeError, match=r"an earlier run has written .*/2, and this run has not"):
         job.run(function, [], finish=True)
     assert sorted(it.name for it in job.folder.glob("?")) == ["0", "1", "2"]
@@ -309,8 +366,11 @@ def test_ctrl_c_says_how_to_go_on_and_another_program_is_refused(tmp_path: Path)
 @pytest.mark.full_program
 def test_a_script_that_records_its_progress_keeps_the_files_of_finished_tasks(tmp_path: Path) -> None:
     launch(tmp_path, "job.py", "1", "ab", "progress")
-    result, messages = launch(tmp_path, "job.py", "1", "abc", "progress")
-    assert (result, "so the files of finished tasks stay in place" in messages) == ("['a', 'b', 'c']\n", True)
+    result, messages = launch(tmp_path, "job.py", "1", "ab", "progress")
+    assert (result, "so the files of finished tasks stay in place" in messages) == ("['a', 'b']\n", True)
+    messages = launch(tmp_path, "job.py", "0", "abc", "progress")[1]
+    assert "the program has changed, and it reads and then writes" in messages
+    assert sorted(it.name for it in tmp_path.glob("*.png")) == ["a.png", "b.png"]
 
 
 @pytest.mark.full_program

@@ -53,6 +53,8 @@ class Hits:
 
     def __init__(self, job: Job) -> None:
         self._job, self._contents = job, job.contents
+        self.submitted: set[Execution] = set()
+        """The executions with changes whose tasks this run has submitted again."""
         self._verified: set[bytes] = set()
         self._has_verified_all = False
         inputs = self._contents.inputs()
@@ -66,6 +68,8 @@ class Hits:
         job = self._job
         if (history := self._contents.histories.get(key)) is None:
             return Verdict(1 if self._contents.has_unobserved_runs and not (outputs or names_files) else job.run)
+        candidates = [it for it in history.executions if it.changes or it.outputs]
+        self.submitted.update(candidates)
         for execution in history.executions:
             changed = self._find_changed(session, execution.inputs.items()) if execution.inputs else None
             if changed is not None or (changed := self._find_changed_state(session, execution.state)) is not None:
@@ -73,7 +77,7 @@ class Hits:
         if outputs and (changed := _find_changed_output(history.executions[-1], key, outputs)):
             return Verdict(job.run, Difference(changed, is_output=True))
         lost = None
-        if not (candidates := [it for it in history.executions if it.changes or it.outputs]):
+        if not candidates:
             return Verdict(history.epoch)
         # A task that two graphs have in common has its effects twice.
         for execution in itertools.filterfalse(job.effects.is_claimed, candidates):

@@ -136,8 +136,9 @@ class Job:
         self.destination = self._destination.encode()
         self.writer = Writer(self._destination, self._handle_failure)
         self.effects = Effects(self.folder, self.contents, self._log_change)
-        self.hits, self._undo = Hits(self), UndoPolicy(self)
+        self.hits, self.undo = Hits(self), UndoPolicy(self)
         is_other_program = self._check_program()
+        self._check_directory()
         inputs = self.contents.inputs()
         self._check(self._manifest.compare() + self._manifest.compare_observed(inputs, self._program.script))
         if self.is_resuming:
@@ -150,16 +151,16 @@ class Job:
             self.stop_saving(error.strerror or str(error))
         self._save_manifest()
         try:
-            self._undo.begin(is_other_program)
+            self.undo.begin(is_other_program)
         except OSError as error:
             self.effects.put_back()
             raise ResumeError(f"what an earlier run has written cannot be undone ({error}): {_REPAIR}") from error
-        self._script = ScriptMemory(self._undo.note_script_memory, lambda: self.summary.tasks > 0)
+        self.script = ScriptMemory(self.undo.note_script_memory, lambda: self.summary.tasks > 0)
         if not self.options.is_from_start:
             # This matters if the workers are threads.
             hooks.note_earlier_imports()
         hooks.install()
-        observer.scripts.append(self._script)
+        observer.scripts.append(self.script)
 
     def _check_program(self) -> bool:
         """True if the journal is that of another program, and the user wants to use it anyway."""
@@ -173,6 +174,22 @@ class Job:
                 "the program was renamed, or --start-over (start_over=True) to discard that job"
             )
         return other is not None
+
+    def _location_hash(self) -> str:
+        """A URL may have credentials."""
+        return digest(os.fsencode(self.root.location)).hex()
+
+    def _check_directory(self) -> None:
+        """A job can move with its folder. If that has stayed, it is unknown which paths of the tasks are relative."""
+        manifest, here = self.contents.manifest or {}, os.path.join(os.getcwd(), "")
+        before = manifest.get("directory", here)
+        has_stayed = os.path.isdir(before) and manifest.get("journal") == self._location_hash()
+        is_elsewhere = has_stayed and not os.path.samefile(before, here) and not self.options.resume_anyway
+        if is_elsewhere and any(change.path.startswith(here) for _, _, change in self.contents.changes):
+            raise ResumeError(
+                f"the job of the journal {self.root.location} has written files in the working directory "
+                f"{before.translate(CONTROL_ESCAPES)}: run the program there, or use --start-over (start_over=True)"
+            )
 
     def _announce_resuming(self, observed: Iterable[str]) -> None:
         saved = counted(len(self.contents.values), "saved result")
@@ -210,8 +227,8 @@ class Job:
             with self.lock:
                 self._check(self._manifest.add_imported_modules())
                 self._save_manifest()
-        if not self._undo.has_checked_files:
-            self._undo.check_files()
+        if not self.undo.has_checked_files:
+            self.undo.check_files()
 
     def note_run(self) -> None:
         """Called when the program runs a function on the workers."""
@@ -257,7 +274,9 @@ class Job:
             return
         self._manifest.is_saved, name = True, f"{self.run}.manifest"
         program = {"program": self._program.name, "version": self._program.version, "is_edited": self.is_edited}
-        body = records.encode_json({**self._manifest.entries, **program, "time": time.time()})
+        body = records.encode_json(
+            {**self._manifest.entries, **program, "journal": self._location_hash(), "time": time.time()}
+        )
         record = records.encode(records.checksum_seed(name), Kind.MANIFEST, records.NO_KEY, body)
         try:
             if self.is_saving:
@@ -395,7 +414,7 @@ class Job:
     def close(self) -> None:
         """Ends the run, and keeps the journal."""
         if self._end_run():
-            self.effects.put_back()
+            self.undo.put_back()
             self._lease.release()
 
     def _end_run(self) -> bool:
@@ -404,7 +423,7 @@ class Job:
         self.is_open = False
         self._closed.set()
         atexit.unregister(self.close)
-        observer.scripts.remove(self._script)
+        observer.scripts.remove(self.script)
         self.writer.end_segment()
         self.is_saving = False
         self._print_summary()
@@ -415,7 +434,7 @@ class Job:
         run, and then keeps them."""
         if self._is_finished or not self.belongs_to_process():
             return
-        self._undo.check_finish()
+        self.undo.check_finish()
         if self.files is not None:
             self.files.finish(self)
         self._is_finished = True
@@ -423,7 +442,7 @@ class Job:
             lease = self._lease if self._end_run() else self._acquire()
             try:
                 if not lease.is_taken_over():
-                    self._undo.finish()
+                    self.undo.finish()
                     contents.remove_job(self.folder)
             finally:
                 lease.release()

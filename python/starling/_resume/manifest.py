@@ -43,6 +43,8 @@ class Manifest:
             return []
         before = {"Python": self._previous["python"], **self._previous["packages"]}
         now = {"Python": self.entries["python"], **self.entries["packages"]}
+        # The version of the format decides whether another release of Starling can use the journal.
+        before.pop("starling_cluster", None)
         found = [
             f"{it} was {before[it]}, and is {now.get(it, 'missing')}" for it in before if before[it] != now.get(it)
         ]

@@ -64,6 +64,7 @@ class Recording:
                 # Where a writer that always runs has its files is not known.
                 folders = [it.folder_url for outputs in self._files.outputs.values() for it in outputs] or ["/"]
             self._accesses = Accesses(self._stream.log_change, bool(flags & tickets.MAY_KEEP_STATE), folders)
+            self._accesses.guards = self._files.guards
         return self._accesses
 
     def finish(self, pieces: Sequence[Buffer]) -> None:

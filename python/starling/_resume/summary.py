@@ -9,8 +9,10 @@ from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from starling._protocol.error_format import CONTROL_ESCAPES
+from starling.errors import ResumeError
 
 START_OVER: Final = "then run with --start-over (start_over=True)"
+FINISH_ANYWAY: Final = "or use --resume-anyway (resume_anyway=True) to finish the job as it is"
 _REASONS_MAX: Final = 20
 _NAMES_MAX: Final = 4
 
@@ -74,6 +76,13 @@ def enumerate_files(files: Collection[str]) -> str:
     names = sorted((name.removeprefix(here) for name in files), key=lambda name: (len(name), name))
     more = len(names) - _NAMES_MAX
     return ", ".join(names) if more <= 0 else f"{', '.join(names[: _NAMES_MAX - 1])} and {more + 1:,} more"
+
+
+def overwritten_inputs(paths: Collection[str]) -> ResumeError:
+    return ResumeError(
+        f"the job writes over its own input {enumerate_files(paths)}, which an earlier run has already changed: "
+        f"restore the input, {START_OVER}. A job that writes to another place can be resumed"
+    )
 
 
 def announce(text: str) -> None:

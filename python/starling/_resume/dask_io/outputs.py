@@ -58,7 +58,9 @@ class ZarrChunks(Files):
     """
 
     def after(self, state: Any) -> Any:
-        return {"files": self.folder.sync_and_stamp(self.names)} if self.is_verifiable else None
+        return (
+            {"files": self.folder.sync_and_stamp(self.names), "array": self.folder.url} if self.is_verifiable else None
+        )
 
 
 class PartitionedFiles(Files):

@@ -41,7 +41,7 @@ def write_parquet(run: Run, write: Callable[..., Any], call: BoundArguments) -> 
         return write(*call.args, **call.kwargs)
     options: tuple[Any, ...] = arguments["filesystem"], {}, {}, arguments["storage_options"]
     fs, (path, *_), *_ = ArrowDatasetEngine.extract_filesystem(stringify_path(arguments["path"]), *options)
-    target = run.files.targets.open(Location.of(path, fs))
+    target = run.open_target(Location.of(path, fs))
     if target.call_count == 0 and target.earlier_calls:
         target.set_leftovers(dict(target.location.walk()))
     should_compute, arguments["compute"] = arguments["compute"], False

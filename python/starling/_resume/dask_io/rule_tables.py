@@ -13,4 +13,4 @@ def install(job: Job) -> None:
     rules.CALL_RULES.update({**read_rules.CALL_RULES, **write_rules.CALL_RULES})
     rules.OBJECT_RULES.update(read_rules.OBJECT_RULES)
     rules.OBSTACLES.update(read_rules.OBSTACLES)
-    job.files = FileTracker(job, job.has_lost_notes)
+    job.files = FileTracker(job)

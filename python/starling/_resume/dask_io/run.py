@@ -5,11 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from starling._resume.dask_io.location import Location
+from starling._resume.dask_io.omitted_calls import IS_LAZY
+from starling._resume.dask_io.targets import Target
 from starling._resume.dask_io.tracker import FileTracker, tracker_of
 from starling._resume.fingerprints.hashing import Facts, Hasher
 from starling._resume.journal.records import digest
 
 if TYPE_CHECKING:
+    from inspect import BoundArguments
+
     from starling._resume.job import Job
 
 
@@ -21,14 +26,22 @@ class Run(NamedTuple):
     def files(self) -> FileTracker:
         return tracker_of(self.job)
 
-    def call(self, wrapper: Callable[..., Any], *args: Any) -> Any:
+    def call(self, wrapper: Callable[..., Any], write: Callable[..., Any], call: BoundArguments) -> Any:
         """Calls the wrapper of a writer, and records that the write has ended."""
         counts = {target: target.call_count for target in self.files.targets}
-        result = wrapper(self, *args)
+        is_lazy = not call.arguments.get("compute", True)
+        result = wrapper(self, write, call)
         for target in self.files.targets:
             if target.call_count != counts.get(target, 0):
+                target.set_flags([IS_LAZY] * is_lazy)
                 target.end_call()
         return result
+
+    def open_target(self, location: Location) -> Target:
+        """For a writer whose calls are recorded."""
+        target = self.files.targets.open(location)
+        self.files.omitted_calls.check_call(target)
+        return target
 
     def hash(self, values: Sequence[Any]) -> str | None:
         """None if the values cannot be recognized in a later run."""

@@ -223,6 +223,10 @@ class Targets:
             self._by_url[location.url] = Target(self._notes, location)
         return self._by_url[location.url]
 
+    def find(self, url: str) -> Target | None:
+        """The target, if this run has opened it."""
+        return self._by_url.get(url)
+
     def containing(self, url: str) -> Iterator[tuple[Target, str]]:
         """The open targets that contain a file or folder, each with its relative name there."""
         folder, parent = "", url if self._by_url else ""

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import collections
-import os
 import posixpath
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from starling._core.session import _show_warning
 from starling._protocol.error_format import CONTROL_ESCAPES
-from starling._resume import target_notes
 from starling._resume.dask_io import location
 from starling._resume.dask_io.location import Location, Stamp, hidden_name, submission
+from starling._resume.dask_io.omitted_calls import OmittedCalls
 from starling._resume.dask_io.outputs import (
     NO_RECORD,
     Files,
@@ -21,8 +20,8 @@ from starling._resume.dask_io.outputs import (
     ZarrChunks,
     dataset_id,
 )
-from starling._resume.dask_io.targets import Notes, Target, Targets
-from starling._resume.summary import START_OVER, enumerate_files
+from starling._resume.dask_io.targets import Target, Targets
+from starling._resume.summary import START_OVER, enumerate_files, overwritten_inputs
 from starling.errors import ResumeError
 
 if TYPE_CHECKING:
@@ -33,9 +32,10 @@ _MANIFEST_FOLDER: Final = "manifests in "
 
 
 class FileTracker:
-    def __init__(self, notes: Notes, has_lost_notes: bool) -> None:
-        self.targets = Targets(notes)
-        self.has_lost_notes = has_lost_notes
+    def __init__(self, job: Job) -> None:
+        self.targets = Targets(job)
+        self.omitted_calls = OmittedCalls(job, self.targets)
+        self.has_lost_notes = job.has_lost_notes
         """True if the journal was damaged, so that an earlier run may have begun a write of which nothing is known."""
         self.last_input = ""
         """The file that was stamped last."""
@@ -54,10 +54,12 @@ class FileTracker:
     def prepare_writes(self, running: Sequence[Any], skipped: Sequence[Any]) -> None:
         """Takes the outputs of a graph's tasks before any is submitted. Records them, and removes the files of earlier
         runs that would be in their way."""
+        self.omitted_calls.check_reads(self._read_urls)
         _restore_hidden(skipped)
         chunks: dict[Target, list[str]] = collections.defaultdict(list)
         for outputs, is_skipped in ((skipped, True), (running, False)):
             for files in (it for it in outputs if isinstance(it, Files) and it is not NO_RECORD):
+                self.omitted_calls.written_folders.add(files.folder.url)
                 if isinstance(files, NumberedFiles):
                     self._numbered_files.setdefault(files.folder.url, (files.folder, set()))[1].update(files.names)
                 containing = list(self.targets.containing(files.folder.url))
@@ -87,19 +89,19 @@ class FileTracker:
         url = files.folder.url.rstrip("/")
         if not self._read_urls.isdisjoint(f"{url}/{name}" for name in files.names):
             if _OVERWRITES_INPUT in (target := self.targets.open(files.folder)).earlier_flags:
-                raise _overwritten_input(url)
+                raise overwritten_inputs([url])
             target.set_flag(_OVERWRITES_INPUT)
 
     def refuse_replacing_input(self, target: Target) -> None:
         """Raises `ResumeError` if this run has read from a target that an earlier run has replaced."""
         prefix = f"{target.url}/"
         if target.call_count == 0 and target.earlier_calls and any(it.startswith(prefix) for it in self._read_urls):
-            raise _overwritten_input(target.url)
+            raise overwritten_inputs([target.url])
 
     def refuse_reading(self, target: Target, names: Iterable[str]) -> None:
         """The same for these files, which an earlier run has added to the target."""
         if not self._read_urls.isdisjoint(f"{target.url}/{name}" for name in names):
-            raise _overwritten_input(target.url)
+            raise overwritten_inputs([target.url])
 
     def refuse_unknown_append(self, target: Target) -> None:
         if self.has_lost_notes and target.earlier_call is None and not target.is_recreated:
@@ -124,33 +126,9 @@ class FileTracker:
             )
             _show_warning(text.translate(CONTROL_ESCAPES))
 
-    def _refuse_missing_calls(self, job: Job) -> None:
-        """A program may skip a finished call, as when it finds the output. Then it is the same program."""
-        unfinished, outdated = [], []
-        for url in target_notes.find(target_notes.WRITTEN, list(job.contents.notes.values())):
-            target = self.targets.open(Location(url))
-            if target.is_recreated or target.is_truncated or ("://" not in url and not os.path.lexists(url)):
-                continue
-            if target.has_unfinished_call:
-                unfinished.append(url)
-            elif target.remaining_calls and job.has_changes():
-                outdated.append(url)
-        advice = "or use --resume-anyway (resume_anyway=True) to finish the job as it is"
-        if unfinished:
-            raise ResumeError(
-                f"an earlier run has left a write to {enumerate_files(unfinished)} half done, and this run has not "
-                f"repeated it: make the same calls in each run, whatever the output already holds, {advice}"
-            )
-        if outdated:
-            raise ResumeError(
-                f"the program or its inputs have changed, and only an earlier run has written to "
-                f"{enumerate_files(outdated)}: remove what is outdated and run the program again, {advice}"
-            )
-
     def finish(self, job: Job) -> None:
         """Removes what earlier runs have written, and this one has not, from the targets that the job has replaced."""
-        if not job.options.resume_anyway:
-            self._refuse_missing_calls(job)
+        self.omitted_calls.check_finish()
         self._warn_of_stale_files(job)
         for target in self.targets:
             target.remove_leftovers(earlier_manifests(target))
@@ -187,10 +165,3 @@ def tracker_of(job: Job) -> FileTracker:
 
 def _join(prefix: str, name: str) -> str:
     return f"{prefix}/{name}" if prefix else name
-
-
-def _overwritten_input(url: str) -> ResumeError:
-    return ResumeError(
-        f"the job writes over its own input {url}, which an earlier run has already changed: "
-        f"restore the input, {START_OVER}. A job that writes to another place can be resumed"
-    )

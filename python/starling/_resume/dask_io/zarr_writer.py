@@ -37,7 +37,7 @@ def write_dataset(run: Run, write: Callable[..., Any], call: BoundArguments) -> 
         if append_dim is not None:
             _refuse_second_append(run, arguments["store"])
         return write(*call.args, **call.kwargs)
-    target = run.files.targets.open(store.join(arguments["group"]))
+    target = run.open_target(store.join(arguments["group"]))
     variables = {
         str(name): (it.dims, str(it.dtype), it.chunks and [sizes[0] for sizes in it.chunks], repr(it.encoding))
         for name, it in dataset.variables.items()
@@ -70,7 +70,7 @@ def write_array(run: Run, write: Callable[..., Any], call: BoundArguments) -> An
     store = None if zarr_layout.is_zarr_array(url) else zarr_layout.locate_store(url, arguments["storage_options"])
     if store is None or arguments["region"] is not None or arguments.get("mode") == "r":
         return write(*call.args, **call.kwargs)
-    target = run.files.targets.open(store.join(arguments["component"] or options.get("name")))
+    target = run.open_target(store.join(arguments["component"] or options.get("name")))
     overwrites = arguments.get("mode") == "w" or bool(arguments.get("overwrite") or options.get("overwrite"))
     creation = {name: it for name, it in options.items() if name not in call.signature.parameters}
     layout = run.hash([str(array.dtype), repr(array.chunksize), repr({**creation, "attributes": None})])

@@ -120,6 +120,8 @@ def locate(job: Job, session: Session, fingerprint: bytes, traits: Traits) -> Pl
 
 def encode_ticket(job: Job, receipts: bytes, priority: int, files: KnownFiles, is_known_writer: bool) -> bytes | None:
     flags = tickets.MAY_KEEP_STATE * job.may_keep_state | tickets.IS_KNOWN_WRITER * is_known_writer
+    if guards := job.undo.guards():
+        files = files._replace(guards=guards)
     return tickets.encode(receipts, priority, flags, job.destination, files) if job.is_saving else None
 
 

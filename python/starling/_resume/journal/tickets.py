@@ -64,6 +64,8 @@ class KnownFiles(NamedTuple):
     """The strings in the task that may name files, and whether each is an argument."""
     outputs: Mapping[bytes, Sequence[Outputs]] = {}
     """By the key of the step."""
+    guards: bytes = b""
+    """The `stamps.guard_of` of each file that the task must not change."""
 
 
 NO_FILES: Final = KnownFiles()
@@ -88,7 +90,7 @@ class Ticket(NamedTuple):
 
 def encode(receipts: bytes, priority: int, flags: int, destination: bytes, files: KnownFiles = NO_FILES) -> bytes:
     body = _HEAD.pack(call_format.HAS_TICKET, priority, flags, len(receipts), len(destination)) + receipts + destination
-    if files.named or files.outputs:
+    if any(files):
         pieces = serialization.dumps(tuple(files))
         body += bytes(pieces[0]) if len(pieces) == 1 else serialization.dumps_by_value(tuple(files))
     return body + task_keys._END.pack(len(body), _MARKER)

@@ -14,6 +14,7 @@ from starling._resume.journal.records import KEY_BYTES
 from starling._resume.observing import stamps
 from starling._resume.observing.callers import Caller, Origin
 from starling._resume.observing.stamps import FOLDER, MISSING
+from starling._resume.summary import overwritten_inputs
 
 SUBPROCESS: Final = "a subprocess"
 CONNECTION: Final = "a connection"
@@ -33,6 +34,8 @@ class Accesses:
         self._writer_folders = None if writer_folders is None else tuple(writer_folders)
         self.obstacle: str | None = None
         """Why the task cannot be accounted for."""
+        self.guards = b""
+        """The inputs that an earlier run has overwritten. Changing one raises `ResumeError` in the task."""
         self._inputs: dict[str, str] = {}
         self._kept: set[str] = set()
         # The stamp of each written path before the task's first change.
@@ -42,7 +45,7 @@ class Accesses:
         # Whether all bytes that the task has appended to each file are in the journal.
         self._appended: dict[str, bool] = {}
         self._named: dict[str, tuple[str, bool]] = {}
-        self._databases: dict[str, tuple[Caller, str]] = {}
+        self._databases: dict[str, tuple[Caller, dict[str, str]]] = {}
         self._change_count = self._appended_bytes = self._append_count = 0
         self._has_subprocess = False
 
@@ -105,6 +108,8 @@ class Accesses:
         before = MISSING if self._is_own(path) else stamps.of_output(path)
         if stamps.size_in(before) < 0 and before not in (MISSING, FOLDER):
             return
+        if self.guards and before != MISSING and stamps.guard_of(path, before) in self.guards:
+            raise overwritten_inputs([path])
         change = Change(operation, path, before, time.time())
         if 0 <= stamps.size_in(before) <= stamps.SMALL_BYTES_MAX:
             change = change._replace(data=stamps.read_bytes(path), number=stat.S_IMODE(os.stat(path).st_mode))
@@ -162,7 +167,7 @@ class Accesses:
         self._log(self.id, change)
 
     def open_database(self, caller: Caller, path: str) -> None:
-        self._databases.setdefault(path, (caller, stamps.status(path)))
+        self._databases.setdefault(path, (caller, _stamp_database(path)))
 
     def escape(self, caller: Caller, means: str) -> None:
         """The task uses a subprocess or a connection."""
@@ -201,10 +206,11 @@ class Accesses:
         for path in (path for path, is_copied in self._appended.items() if not is_copied):
             self._inputs[stamps.PREFIX + path] = stamps.take(stamps.PREFIX + path)
             self._inputs[f"{stamps.UNSEEN}whether a task appends to {path} twice"] = ""
-        for path, (caller, before) in self._databases.items():
-            if stamps.status(path) == before:
-                self._inputs[stamps.STATUS + path] = before
+        for path, (caller, found) in self._databases.items():
+            if _stamp_database(path) == found:
+                self._inputs.update(found)
             else:
+                self._inputs[stamps.DATABASE + path] = ""
                 self.escape(caller, f"the database {path}")
         for path, (before, is_argument) in self._named.items():
             is_observed = stamps.CONTENTS + path in self._inputs or path in self._written or path in self._appended
@@ -213,6 +219,14 @@ class Accesses:
             # The variables of a script also name flags and logs.
             if is_argument or (after == before and stamps.size_in(after) > 0):
                 self._inputs[stamps.NAMED + path] = after if self._has_subprocess or before == MISSING else before
+
+
+def _stamp_database(path: str) -> dict[str, str]:
+    """While another connection is open, a commit may change only the write-ahead log."""
+    log = stamps.status(f"{path}-wal")
+    return {stamps.STATUS + path: stamps.status(path)} | (
+        {f"{stamps.STATUS}{path}-wal": log} if stamps.size_in(log) > 0 else {}
+    )
 
 
 def _name_of(caller: Caller) -> str:

@@ -16,6 +16,7 @@ from starling._core import task_context
 from starling._resume.observing import stamps
 from starling._resume.observing.accesses import CONNECTION, Accesses
 from starling._resume.observing.callers import Caller, Origin, find_caller
+from starling.errors import ResumeError
 
 _KEPT_INPUTS_MAX: Final = 200_000
 _TOO_MANY: Final = stamps.STATUS + "/", stamps.MISSING
@@ -182,6 +183,8 @@ def _report_to(task: Task, caller: Caller | None, action: str, name: str, detail
     accesses = task.accesses()
     try:
         getattr(accesses, action)(caller, name, *details)
+    except ResumeError:
+        raise
     except Exception as error:
         accesses.refuse(caller, f"could not be observed ({error!r})")
 

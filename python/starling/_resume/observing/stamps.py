@@ -27,6 +27,8 @@ CODE: Final = "c:"
 """The source of one of the user's modules. A change stops the run."""
 UNSEEN: Final = "u:"
 """A description of something that cannot be observed. It has no stamp."""
+DATABASE: Final = "d:"
+"""A database of SQLite that the task has changed. It has no stamp."""
 PATH_KINDS: Final = (CONTENTS, STATUS, NAMED, EXISTENCE, LISTING, TREE, PREFIX)
 
 MISSING: Final = "missing"
@@ -34,6 +36,7 @@ FOLDER: Final = "folder"
 _FILE: Final = "file"
 SMALL_BYTES_MAX: Final = 64 * 1024
 """The contents of a file of up to this size are hashed, and are saved before a task overwrites it."""
+GUARD_BYTES: Final = 8
 _SAMPLE_BYTES: Final = 1024
 _stat: Final = os.stat
 """The function before it is wrapped."""
@@ -116,6 +119,11 @@ def size_in(stamp: str) -> int:
 
 def mtime_ns_in(stamp: str) -> int:
     return int(stamp.split(":")[1])
+
+
+def guard_of(path: str, stamp: str) -> bytes:
+    """A short name for this version of a file."""
+    return hashlib.sha256(os.fsencode(f"{project(STATUS, stamp)} {path}")).digest()[:GUARD_BYTES]
 
 
 def of_listing(folder: str, added: Collection[str] = (), removed: Collection[str] = ()) -> str:

@@ -8,22 +8,27 @@ from typing import TYPE_CHECKING, Final
 
 from starling._core.session import _show_warning
 from starling._protocol.error_format import CONTROL_ESCAPES
+from starling._resume.journal.executions import Operation
 from starling._resume.journal.folder import LocalFolder
 from starling._resume.observing import stamps
-from starling._resume.summary import START_OVER, announce, enumerate_files
+from starling._resume.summary import FINISH_ANYWAY, announce, enumerate_files, overwritten_inputs
+from starling._resume.undo.databases import Databases
 from starling.errors import ResumeError
 
 if TYPE_CHECKING:
     from starling._resume.job import Job
 
 _SCRIPT_MEMORY_NOTE: Final = "the script's own state"
-_KEEP: Final = "or use --resume-anyway (resume_anyway=True) to finish the job as it is"
+_PROGRESS_NOTE: Final = "the script's own progress"
 
 
 class UndoPolicy:
     def __init__(self, job: Job) -> None:
         self._job = job
         self.has_checked_files = False
+        self._progress = job.read_note(_PROGRESS_NOTE)
+        self._guards = b""
+        self._databases = Databases(job.contents)
 
     def begin(self, is_other_program: bool) -> None:
         """The files of finished tasks stay if the script may rely on them: if it keeps track of its own progress, or
@@ -38,8 +43,9 @@ class UndoPolicy:
             announce(f"the script {memory.decode(errors='replace')}, so the files of finished tasks stay in place")
         effects.undo(includes_finished)
 
-    def note_script_memory(self, description: str) -> None:
-        self._job.write_note(_SCRIPT_MEMORY_NOTE, os.fsencode(description))
+    def note_script_memory(self, description: str, is_progress: bool) -> None:
+        for name in (_SCRIPT_MEMORY_NOTE, _PROGRESS_NOTE)[: 1 + is_progress]:
+            self._job.write_note(name, os.fsencode(description))
 
     def _is_edited(self) -> bool:
         job = self._job
@@ -48,7 +54,8 @@ class UndoPolicy:
 
     def check_files(self) -> None:
         """Called before the first tasks are submitted, since the script may have created files again. Raises
-        `ResumeError` if tasks might read what the job has overwritten, or append rows twice."""
+        `ResumeError` if tasks might read what the job has overwritten, append rows twice, or be omitted
+        although they are outdated."""
         effects = self._job.effects
         if not self._job.options.resume_anyway:
             if rearranged := [path for path, file in effects.appended.items() if file.is_rearranged()]:
@@ -56,8 +63,29 @@ class UndoPolicy:
                     f"tasks of an earlier run have appended to {enumerate_files(rearranged)}, whose rows have moved "
                     "since, so they would be repeated: remove these rows or the file, and run the program again"
                 )
+            if emptied := self._databases.find_emptied():
+                raise ResumeError(
+                    f"tasks of an earlier run have written to {enumerate_files(emptied)}, which has lost rows since, "
+                    "and they would be skipped: use --start-over (start_over=True), and keep the rows in a resumed "
+                    "run, which client.is_resuming tells"
+                )
             self._check_lost_inputs()
+            if self._progress is not None and self._job.is_edited and (left := effects.find_left_in_place()):
+                raise ResumeError(
+                    f"the program has changed, and it {self._progress.decode(errors='replace')}, so it may omit the "
+                    f"tasks that have written {enumerate_files(left)}: remove what is outdated and the record of its "
+                    f"progress, {FINISH_ANYWAY}"
+                )
         self.has_checked_files = True
+
+    def guards(self) -> bytes:
+        """Identifies the overwritten inputs that no skipped task has claimed yet. No task may change them again."""
+        lost = self._job.effects.lost_inputs
+        if self._job.options.resume_anyway or not lost:
+            return b""
+        if len(self._guards) != len(lost) * stamps.GUARD_BYTES:
+            self._guards = b"".join(stamps.guard_of(path, file.found) for path, file in list(lost.items()))
+        return self._guards
 
     def _check_lost_inputs(self) -> None:
         lost = self._job.effects.lost_inputs
@@ -70,37 +98,56 @@ class UndoPolicy:
                 announce(f"the tasks that update {path} run again: that is right only if they overwrite parts of it")
         broken = [path for path, file in lost.items() if not file.writes[-1].execution.is_reusable]
         if lost and (broken or self._is_edited()):
-            raise _overwritten_inputs(broken or list(lost))
+            raise overwritten_inputs(broken or list(lost))
 
     def check_finish(self) -> None:
-        """Raises `ResumeError` if the files are not those of an unbroken run."""
+        """Raises `ResumeError` if the files are not those of an unbroken run. Only the end of the script tells which
+        tasks it has omitted."""
         job, effects = self._job, self._job.effects
-        if job.options.resume_anyway:
-            return
-        if twice := [path for path, file in effects.lost_inputs.items() if not file.is_left_in_place()]:
-            raise _overwritten_inputs(twice)
-        if not job.options.is_from_start and (unclaimed := effects.find_unclaimed()):
+        if not job.options.resume_anyway:
+            if twice := [path for path, file in effects.lost_inputs.items() if not file.is_left_in_place()]:
+                raise overwritten_inputs(twice)
+            self._check_omitted_tasks()
+        left = effects.find_left_in_place()
+        if left and job.has_changes() and not job.options.resume_anyway:
             raise ResumeError(
-                f"an earlier run has written {enumerate_files(unclaimed)}, and this run has not, perhaps since the "
-                f"script had seen them: remove what is outdated or unfinished and run the program again, {_KEEP}"
+                f"the program or its inputs have changed, and {enumerate_files(left)} still hold what only an earlier "
+                f"run has written: remove what is outdated and run the program again, {FINISH_ANYWAY}"
             )
-        if (unclaimed_tasks := effects.find_unclaimed_executions(not job.has_other_tasks)) and not self._has_changes():
-            self.note_script_memory("has skipped finished tasks by itself")
-            job.redo(unclaimed_tasks)
-            paths = {it.path for execution in unclaimed_tasks for it in execution.changes}
+        if left:
+            _warn(f"only an earlier run has written {enumerate_files(left)}: remove what is outdated")
+
+    def _check_omitted_tasks(self) -> None:
+        job, effects = self._job, self._job.effects
+        unclaimed = effects.find_unclaimed_executions(not job.has_other_tasks)
+        if not job.options.is_from_start:
+            # A task that was submitted again has replaced its rows.
+            omitted = (it for it in effects.find_unclaimed_executions(True) if it not in job.hits.submitted)
+            rows = {it.path for each in omitted for it in each.changes if it.operation is Operation.APPEND}
+            if seen := {*effects.find_unclaimed(), *(rows if rows and self._has_changes() else ())}:
+                raise ResumeError(
+                    f"an earlier run has written {enumerate_files(seen)}, and this run has not, perhaps since the "
+                    f"script had seen them: remove what is outdated or unfinished and run the program again, "
+                    f"{FINISH_ANYWAY}"
+                )
+        if unclaimed and not self._has_changes():
+            self.note_script_memory("has skipped finished tasks by itself", True)
+            job.redo(unclaimed)
+            paths = {it.path for execution in unclaimed for it in execution.changes}
             raise ResumeError(
                 f"the script has omitted finished tasks, so this run lacked their part of {enumerate_files(paths)}. "
                 "That is back now: remove what is outdated, and run the program again"
             )
-        if (left := effects.find_left_in_place()) and not job.has_changes():
-            # The script may have skipped the tasks that wrote them.
-            text = f"only an earlier run has written {enumerate_files(left)}: remove what is outdated"
-            _show_warning(text.translate(CONTROL_ESCAPES))
-        elif left:
-            raise ResumeError(
-                f"the program or its inputs have changed, and {enumerate_files(left)} still hold what only an earlier "
-                f"run has written: remove what is outdated and run the program again, {_KEEP}"
+
+    def put_back(self) -> None:
+        """For a run that ends before the job does. Without the launcher, the program may take that for success."""
+        effects = self._job.effects
+        unfinished = [] if self._job.options.is_from_start else effects.find_unclaimed()
+        if unfinished := [path for path in unfinished if not effects.written[path].writes[-1].execution.is_reusable]:
+            announce(
+                f"an earlier run has left {enumerate_files(unfinished)} unfinished, and this run has not written it"
             )
+        effects.put_back()
 
     def _has_changes(self) -> bool:
         return self._job.has_changes() or self._job.hits.has_changed_input()
@@ -117,8 +164,5 @@ class UndoPolicy:
             announce(f"what only an earlier run has written to {enumerate_files(removed)} was {place}")
 
 
-def _overwritten_inputs(paths: list[str]) -> ResumeError:
-    return ResumeError(
-        f"the job writes over its own input {enumerate_files(paths)}, which an earlier run has already changed: "
-        f"restore the input, {START_OVER}. Only files of up to {stamps.SMALL_BYTES_MAX // 1024} KiB can be undone"
-    )
+def _warn(text: str) -> None:
+    _show_warning(text.translate(CONTROL_ESCAPES))

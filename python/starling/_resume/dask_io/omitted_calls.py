@@ -1,0 +1,92 @@
+"""Stops a run that omits a call of a writer which an earlier run has left half done, as soon as that is known."""
+
+from __future__ import annotations
+
+import os
+import posixpath
+from collections.abc import Collection, Iterator
+from typing import TYPE_CHECKING, Final
+
+from starling._resume import target_notes
+from starling._resume.dask_io.location import Location
+from starling._resume.dask_io.targets import Target, Targets
+from starling._resume.summary import FINISH_ANYWAY, enumerate_files
+from starling.errors import ResumeError
+
+if TYPE_CHECKING:
+    from starling._resume.job import Job
+
+IS_LAZY: Final = "has a call that returns before its tasks run"
+
+
+class OmittedCalls:
+    def __init__(self, job: Job, targets: Targets) -> None:
+        self._job, self._targets = job, targets
+        urls = [] if job.options.resume_anyway else target_notes.find(target_notes.WRITTEN, job.contents.notes.values())
+        self._earlier = [Target(job, Location(url)) for url in urls]
+        self._half_done = [it for it in self._earlier if it.has_unfinished_call or self._lacks_files(it)]
+        self.written_folders: set[str] = set()
+        """Those to which the tasks of this run write."""
+
+    def _lacks_files(self, target: Target) -> bool:
+        """True if the tasks of a call with `compute=False` have not written all files of a local target."""
+        if IS_LAZY not in target.flags or "://" in target.url:
+            return False
+        present = {name for name, _ in target.location.walk()}
+        # Zarr leaves out empty chunks.
+        arrays = (it for it in self._job.contents.known_writes() if "array" in it)
+        present.update(f"{it['array']}/{name}".removeprefix(f"{target.url}/") for it in arrays for name in it["files"])
+        return not (target.earlier_files <= present and _file_names(target) <= set(map(posixpath.basename, present)))
+
+    def _current(self, targets: list[Target]) -> Iterator[Target]:
+        """Those that still have what the earlier runs have written, in their present state."""
+        for target in (self._targets.find(it.url) or it for it in targets):
+            if not (target.is_recreated or target.is_truncated) and (
+                "://" in target.url or os.path.lexists(target.url)
+            ):
+                yield target
+
+    def _find_unfinished(self) -> Iterator[Target]:
+        for target in self._current(self._half_done):
+            is_written = any(f"{it}/".startswith(f"{target.url}/") for it in self.written_folders)
+            is_omitted = not (target.call_count or target.pending_call or is_written)
+            if target.has_unfinished_call or (is_omitted and IS_LAZY in target.flags):
+                yield target
+
+    def check_call(self, target: Target) -> None:
+        """A script that has looked for a half-done output, and goes on to a new one, has taken it for finished."""
+        if not target.earlier_calls:
+            _refuse([it.url for it in self._find_unfinished() if self._job.script.has_looked_for(it.url)])
+
+    def check_reads(self, urls: Collection[str]) -> None:
+        """Takes the files that this run reads. An unbroken run would not find those of a call that it has not made."""
+        for target in (it for it in self._find_unfinished() if not it.call_count and not it.pending_call):
+            prefix, names = f"{target.url}/", _file_names(target)
+            read = (url.removeprefix(prefix) for url in urls if url.startswith(prefix))
+            older = set(target.earlier_calls[0].details.get("base", ())) if target.earlier_calls else set()
+            if any(it in target.earlier_files or (posixpath.basename(it) in names and it not in older) for it in read):
+                _refuse([target.url])
+
+    def check_finish(self) -> None:
+        """A program may skip a finished call, as when it finds the output. Then it is the same program."""
+        _refuse([it.url for it in self._find_unfinished()])
+        if self._job.has_changes() and (
+            outdated := [it.url for it in self._current(self._earlier) if it.remaining_calls]
+        ):
+            raise ResumeError(
+                f"the program or its inputs have changed, and only an earlier run has written to "
+                f"{enumerate_files(outdated)}: remove what is outdated and run the program again, {FINISH_ANYWAY}"
+            )
+
+
+def _file_names(target: Target) -> set[str]:
+    """Those of the calls of `to_parquet`, without the folders of partitions."""
+    return {posixpath.basename(name) for call in target.earlier_calls for name in call.details.get("names", ())}
+
+
+def _refuse(urls: list[str]) -> None:
+    if urls:
+        raise ResumeError(
+            f"an earlier run has left a write to {enumerate_files(urls)} half done, and this run has not repeated it: "
+            f"make the same calls in each run, whatever the output already holds, {FINISH_ANYWAY}"
+        )
