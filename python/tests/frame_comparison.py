@@ -48,11 +48,16 @@ def strict_difference(actual: Any, expected: Any) -> Difference | None:
         return strict_difference(dict(enumerate(actual)), dict(enumerate(expected)))
     if not isinstance(expected, CONTAINERS):
         return strict_difference(pd.Series([actual]), pd.Series([expected]))
-    if type(actual) is not type(expected):
+    if _type_of(actual) is not _type_of(expected):
         return Difference("dtypes", f"a {type(actual).__name__} instead of a {type(expected).__name__}")
     if _names(actual) != _names(expected):
         return Difference("names", f"{_names(actual)} instead of {_names(expected)}")
     return _row_difference(_as_frame(actual), _as_frame(expected))
+
+
+def _type_of(data: Any) -> type:
+    """Whether Dask stores integer labels as a range depends on the rows that each partition has had on the way."""
+    return pd.Index if type(data) is pd.RangeIndex else type(data)
 
 
 def difference_from_pandas(actual: Any, expected: Any, has_column_order: bool, has_late_blanks: bool) -> str | None:

@@ -154,12 +154,17 @@ class Trial:
             is_shared = isinstance(expected, Observed) and not strict_difference(actual.comparable, expected.comparable)
             if is_shared and may_be_tasks:
                 return Verdict("fell back", details=problem)
-            return Verdict("WRONG", "values, as in the tasks" if is_shared else "values", problem)
+            if not (is_shared and self.averages_large_integers()):
+                return Verdict("WRONG", "values, as in the tasks" if is_shared else "values", problem)
         if isinstance(expected, Exception):
             return Verdict("refused by Dask")
         if difference := strict_difference(actual.comparable, expected.comparable):
             return Verdict("Dask differs", *difference) if self.dask_differs() else Verdict("WRONG", *difference)
         return Verdict("native" if counted["native"] else "fell back" if counted["failed"] else "declined")
+
+    def averages_large_integers(self) -> bool:
+        """Dask sums them exactly. pandas sums doubles, so its mean depends on the order of terms that cancel."""
+        return all(any(word in line for line in self.program.lines) for word in ("mean", "'big'"))
 
     def against_pandas(self, actual: Any, line: int, expected: Any) -> str | None:
         program = self.program

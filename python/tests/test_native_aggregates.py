@@ -55,6 +55,13 @@ def test_groups_of_narrow_unsigned_and_nullable_columns(rows, name):
     check(getattr(rows.groupby("k")[columns.get(name, [*NUMBERS, *BOOLEANS])], name)())
 
 
+def test_the_mean_of_large_integers_that_cancel_is_exact(rows):
+    rows = rows.assign(big=(rows.n % 2 * 2 - 1) * 2**60 + 1)
+    rows = dd.concat([rows[["k", "big"]], rows[["k"]].assign(big=2 - rows.big)])
+    (by_group, total), _ = check(rows.groupby("k").big.mean(), rows.big.mean())
+    assert set(by_group) == {total} == {1.0}
+
+
 def test_reductions_of_unsigned_and_nullable_columns(rows):
     columns = [rows[dtype] for dtype in ("uint8", "UInt8", "int64[pyarrow]", "Float64", "boolean")]
     check(*(getattr(column, name)() for column in columns for name in ("sum", "max")), columns[1].mean())
