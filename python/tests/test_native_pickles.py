@@ -17,7 +17,7 @@ from test_pickle_names import RELEASED, pickles_of
 
 from starling._dask_compat.exchange import bundle_of, cuts_of
 from starling._frames import convert, source_tasks, step_tasks
-from starling._frames.execution import ToEngine, ToEngineWithDtypes
+from starling._frames.handover import ToEngine, ToEngineWithDtypes
 from starling._protocol import serialization
 
 IN_TASKS_OF_FRAMES = {

@@ -16,6 +16,7 @@ from pandas.testing import assert_series_equal
 import starling
 from starling._frames import fallback, planner
 from starling._frames.compute import outcomes
+from starling._frames.translator import Translator
 
 pytestmark = pytest.mark.full_program
 
@@ -63,6 +64,26 @@ def test_a_persisted_frame_is_grouped_without_the_optimizer(folder, monkeypatch)
     assert_series_equal(totals(persisted[persisted.id > 3]).compute(), totals(ROWS[ROWS.id > 3]))
     assert persisted.x.sum().compute() == ROWS.x.sum()
     assert outcomes == {"native": 1, "declined": 1}
+
+
+def test_labels_that_depend_on_the_optimizer_are_translated_once(folder, monkeypatch):
+    translated, apply_rule = [], Translator._apply_rule
+    monkeypatch.setattr(Translator, "_apply_rule", lambda self, it: translated.append(self) or apply_rule(self, it))
+    rows = dd.read_parquet(folder)
+    rows.groupby("id").x.sum(split_out=True).reset_index().nlargest(3, "x").compute()
+    assert {translator.is_optimized for translator in translated} == {True}
+
+
+def test_a_fallback_translates_only_its_dependents_again(folder, monkeypatch):
+    translated, apply_rule = [], Translator._apply_rule
+    monkeypatch.setattr(Translator, "_apply_rule", lambda self, it: translated.append(it) or apply_rule(self, it))
+    left = dd.read_parquet(folder, columns=["id"])
+    # Only Dask's reader has the labels of row groups.
+    right = dd.read_parquet(folder, split_row_groups=True).reset_index()
+    plan = starling.explain(left.merge(right, on="id")["index"].sum())
+    assert "Python:" not in plan
+    assert [expr._name for expr in translated].count(right._name) == 2
+    assert [expr._name for expr in translated].count(left._name) == 1
 
 
 def test_pending_partitions_go_to_the_engine(client, folder):

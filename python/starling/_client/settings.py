@@ -10,6 +10,7 @@ from starling import errors
 from starling._core.durations import deadline, seconds
 from starling._deploy.companion import Companion
 from starling._protocol.call_format import StandIn
+from starling._protocol.failure_kinds import FailureKind, classify
 from starling._settings import config, loggers
 from starling._settings.table import SETTINGS
 from starling.plugins._preload import Preload
@@ -42,8 +43,8 @@ def connect(
         try:
             return join(limit)
         except errors.ClusterLost as error:
-            lacks_secret = str(error).startswith("no cluster secret was found (") and time_left_for_secret() != 0
-            is_early = lacks_secret or str(error).startswith("nobody listens")
+            lacks_secret = classify(error).kind is FailureKind.NO_SECRET and time_left_for_secret() != 0
+            is_early = lacks_secret or classify(error).kind is FailureKind.NOBODY_LISTENS
             if not (is_early and (StandIn.is_used or _CONNECT_TIMEOUT in settings)) or time_left() == 0:
                 raise
         time.sleep(_RETRY_SECONDS)

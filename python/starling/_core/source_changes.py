@@ -4,18 +4,16 @@ from __future__ import annotations
 
 from typing import Final
 
+from starling._protocol.failure_kinds import FailureKind, classify
 from starling.errors import StarlingError
 
 RESTARTS_MAX: Final = 3
 
-_RECEIVED: Final = "the program has already received a result of the earlier output"
-"""A phrase of the scheduler's error, which has no code of its own."""
-
 
 def is_source_change(error: BaseException) -> bool:
     """True if a computation has failed only because the client had received some of its results."""
-    return type(error) is StarlingError and _RECEIVED in str(error)
+    return type(error) is StarlingError and classify(error).kind is FailureKind.SOURCE_CHANGED
 
 
 def restart_warning(failure: str) -> str:
-    return failure.replace(_RECEIVED, "the computation starts over")
+    return failure.replace(FailureKind.SOURCE_CHANGED.value, "the computation starts over")

@@ -16,6 +16,7 @@ from starling._core.durations import deadline
 from starling._deploy.companion import Companion
 from starling._diagnostics import stalls, versions
 from starling._protocol.call_format import StandIn
+from starling._protocol.failure_kinds import FailureKind, classify
 from starling._settings.config import user_settings
 from starling._settings.security import has_certificates
 from starling.errors import ClusterLost
@@ -52,7 +53,7 @@ def configured_address() -> str | None:
 
 def is_refusal(error: Exception) -> bool:
     """True if a companion has failed to join for a reason that waiting for the scheduler does not remove."""
-    return any(word in str(error) for word in ("secret", "ticket", "exit code"))
+    return classify(error).kind in (FailureKind.NO_SECRET, FailureKind.JOIN_REFUSED)
 
 
 def _loopback_address_in(scheduler_file: str | os.PathLike[str]) -> str | None:

@@ -12,7 +12,7 @@ import pandas as pd
 
 from starling._frames import sql
 from starling._frames.column import Column, cast_to, dtype_in_pandas
-from starling._frames.decline import Decline, require
+from starling._frames.decline import Code, Decline, Reason, require
 from starling._frames.dtypes import FLOAT64, Kind, can_hold_missing, is_numpy, same_dtype
 from starling._frames.operators import boolean, floor_divide, floor_modulo
 
@@ -140,7 +140,12 @@ def _search(name: str, column: Column, arguments: Mapping[str, Any]) -> str:
         require("\\" not in pattern, f"str.{name} with a backslash")
         return f"{_SEARCHES[name]}({column.sql}, {sql.string(pattern)})"
     choices = pattern.split("|") if name == "contains" else [pattern]
-    require(all(map(_PORTABLE_PATTERN.fullmatch, choices)), "a regular expression that libraries may read differently")
+    require(
+        all(map(_PORTABLE_PATTERN.fullmatch, choices)),
+        Reason("a regular expression that libraries may read differently", Code.REGULAR_EXPRESSION),
+    )
     # The engine simplifies `.*` to a test that is never NULL.
-    require(not re.match(pattern, ""), "a regular expression that matches every string")
+    require(
+        not re.match(pattern, ""), Reason("a regular expression that matches every string", Code.REGULAR_EXPRESSION)
+    )
     return f"({column.sql} ~ {sql.string('^' + pattern.lstrip('^') if name == 'match' else pattern)})"

@@ -21,7 +21,13 @@ import pyarrow as pa
 from starling._frames import failures, operators
 from starling._frames.column import Column, Value, require_column, try_translate
 from starling._frames.convert import ROW_BITS, Field
-from starling._frames.decline import Decline, UnsupportedColumn, require
+from starling._frames.decline import (
+    Code,
+    Decline,
+    Reason,
+    UnsupportedColumn,
+    require,
+)
 from starling._frames.dtypes import INT64, Dtype, has_unknown_categories, is_provisional, provisional_dtype, same_dtype
 from starling._frames.expressions import Expr, operation_of
 from starling._frames.frame import Frame
@@ -33,7 +39,7 @@ CASES_MAX: Final = 1_000
 """For a conversion in SQL. Each category is a branch in the query, which takes time to plan."""
 PARTITIONS_MAX: Final = 256
 """For partitions that tasks read. The workers hold them all until the categories are known."""
-MIXED: Final = "categories that differ between partitions"
+MIXED: Final = Reason("categories that differ between partitions", Code.UNKNOWN_CATEGORIES)
 
 
 class PartitionCategories(NamedTuple):
@@ -120,12 +126,16 @@ def _unite(dtypes: Sequence[Dtype]) -> Dtype:
 
 def assume_categories(translate: Translator, key: str, is_ordered: bool, has_strings: bool = True) -> Categories:
     """The categories that have been found, or else provisional ones. Declines if the engine cannot use them."""
-    found: dict[str, Categories] = translate.python_steps.results.sources
+    found: dict[str, Categories] = translate.findings.sources
     if key in found:
         return found[key]
     ruled_out = [item for item in Agreement if failures.has_disagreement(key, item)]
     if Agreement.NONE in ruled_out:
-        raise Decline(UnsupportedColumn("unknown categories of this kind or number", has_no_fallback=True))
+        raise Decline(
+            UnsupportedColumn(
+                Reason("unknown categories of this kind or number", Code.UNKNOWN_CATEGORIES), has_no_fallback=True
+            )
+        )
     agreement = min(ruled_out, default=len(Agreement)) - 1 if has_strings else 0
     return Categories(provisional_dtype(key, is_ordered), Agreement(agreement))
 
@@ -147,7 +157,7 @@ class TableCategories:
     def __init__(self, translate: Translator, source: Expr, cache: dict[str, Categories] | None = None) -> None:
         self._translate, self._source, self._cache = translate, source, cache
         # All plans of a computation must agree on these.
-        found = translate.python_steps.results.sources
+        found = translate.findings.sources
         self._cached = found.setdefault(f"cache of {source._name}", dict(cache)) if cache is not None else {}
 
     def resolve_fields(self, fields: Iterable[Field], count: int = 1) -> list[Field]:
@@ -252,8 +262,8 @@ def _concatenate(
         select = f"SELECT DISTINCT {require_column(mixed.partition).sql} {rows.from_clause(tests)}"
         require_cheap_query(translate, select)
         # The filters may depend on the assumptions that have failed.
-        key = f"partitions of {expr._name} with {mixed.key}, after {len(translate.fully_matched)} checks"
-        found = translate.python_steps.results.sources
+        key = f"partitions of {expr._name} with {mixed.key}, after {len(translate.findings.fully_matched)} checks"
+        found = translate.findings.sources
         if key not in found:
             if not partitions and mixed.boundaries is None:
                 # After the read, the optimizer would change the source, which tasks would then read again.
@@ -295,5 +305,8 @@ def require_cheap_query(translate: Translator, select: str) -> set[str]:
     generated names."""
     shared, (statement,) = translate.ctes.statements([select])
     has_python = any(isinstance(translate.tables.get(name), PythonTable) for name in statement.names)
-    require(not (shared or statement.is_costly or has_python), "unknown categories after a join or a step in Python")
+    require(
+        not (shared or statement.is_costly or has_python),
+        Reason("unknown categories after a join or a step in Python", Code.UNKNOWN_CATEGORIES),
+    )
     return set(statement.names)

@@ -13,7 +13,15 @@ import numpy as np
 import pandas as pd
 
 from starling._frames import pandas_quirks, sql
-from starling._frames.decline import Decline, UnsupportedColumn, require
+from starling._frames.decline import (
+    UNKNOWN_CATEGORIES,
+    Code,
+    Decline,
+    Reason,
+    UnsupportedColumn,
+    require,
+    unsupported_dtype,
+)
 from starling._frames.dtypes import (
     BOOL,
     FLOAT64,
@@ -66,7 +74,10 @@ class Column:
     def __post_init__(self) -> None:
         require(len(self.sql) <= _SQL_LENGTH_MAX, "an expression of this length")
         if self.may_be_nan and is_nullable_float(self.dtype):
-            require(not pandas_quirks.KEEPS_NAN_IN_NULLABLE_FLOATS, "NaN in nullable floats before pandas 3")
+            require(
+                not pandas_quirks.KEEPS_NAN_IN_NULLABLE_FLOATS,
+                Reason("NaN in nullable floats before pandas 3", Code.OLD_PANDAS),
+            )
             vars(self).update(sql=self.without_nan, may_be_null=True, may_be_nan=False)
 
     @functools.cached_property
@@ -125,7 +136,7 @@ def table_column(name: str, dtype: Dtype, may_be_null: bool = True) -> Value:
     """A reference to a table's column, which is unsupported if the engine cannot hold its dtype."""
     if kind_of(dtype) is None:
         return UnsupportedColumn(
-            "unknown categories" if has_unknown_categories(dtype) else f"the dtype {dtype}", has_no_fallback=True
+            UNKNOWN_CATEGORIES if has_unknown_categories(dtype) else unsupported_dtype(dtype), has_no_fallback=True
         )
     if is_nullable_float(dtype):
         # A stored NaN is neither missing nor a number for pandas, so it fails the query (division by zero).
@@ -141,7 +152,7 @@ def cast(column: Column, dtype: Dtype) -> Column:
 
 
 def cast_to(expression: str, dtype: Dtype) -> str:
-    require(kind_of(dtype), f"the dtype {dtype}")
+    require(kind_of(dtype), unsupported_dtype(dtype))
     arrow = arrow_type(dtype)
     if kind_of(dtype) is Kind.TIMESTAMP:
         return f"arrow_cast({expression}, 'Timestamp({_UNITS[arrow.unit]}, None)')"
@@ -180,7 +191,7 @@ def dtype_in_pandas(operation: Callable[..., Any], *operands: Column) -> Dtype:
     except Exception as error:
         raise Decline(f"an operation for which pandas raises {type(error).__name__}") from None
     dtype = result.dtype if hasattr(result, "dtype") else np.dtype(type(result))
-    require(kind_of(dtype), f"the dtype {dtype}")
+    require(kind_of(dtype), unsupported_dtype(dtype))
     return dtype
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import itertools
 import logging
-import operator
 import warnings
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -26,21 +25,22 @@ from starling._dask_compat.expressions import (
 from starling._diagnostics import summaries
 from starling._frames import fallback, self_checks
 from starling._frames.compare import difference, difference_of_partitions, tolerance_for
-from starling._frames.convert import MetaMismatch
 from starling._frames.costs import CostModel
 from starling._frames.decline import Decline
 from starling._frames.deferred import defer_plan, placeholders_of
 from starling._frames.deferred_tasks import can_defer
-from starling._frames.execution import is_in_client, local_result, run_plan
 from starling._frames.explanation import describe
 from starling._frames.expressions import Expr, is_expr, ndim_of, operation_of, walk
 from starling._frames.file_inspection import FileInspector
 from starling._frames.finishing import Remainder
+from starling._frames.handover import is_in_client, local_result
+from starling._frames.loop import run_plan
+from starling._frames.outcomes import Done, UseTasks
 from starling._frames.planner import Plan, PlanRequest, are_independent_writes, make_optimistic_plan, make_plan
-from starling._frames.read_failures import ReadError
 from starling._frames.settings import Mode, Settings, engine_status, read_settings
 from starling._frames.summary import summarize
-from starling._frames.writing import PartlyWritten
+from starling._frames.writing import PartlyWritten, ReadError
+from starling._protocol.failure_kinds import FailureKind, classify
 from starling.errors import ClusterLost, FutureCancelledError, NativeError, NativeWarning
 
 if TYPE_CHECKING:
@@ -183,9 +183,11 @@ def _run(
         plan = planner(replace(request, inspector=FileInspector(None if is_deferred else client)))
         uses_engine = bool(plan.fragments or plan.write)
         obstacle = _find_obstacle(options) if uses_engine else None
-        remainder = None
+        outcome = remainder = None
         if uses_engine and not obstacle:
-            remainder = _defer(client, plan, settings) if is_deferred else _execute(client, plan)
+            outcome = Done(_defer(client, plan, settings)) if is_deferred else run_plan(client, plan)
+            roots = outcome.roots if isinstance(outcome, Done) else plan.roots
+            remainder = _check_remainder(roots, request, is_deferred)
         elif settings.mode is Mode.REQUIRE and not obstacle:
             obstacle = describe(plan)
     except (ClusterLost, FutureCancelledError):
@@ -193,13 +195,12 @@ def _run(
     except Exception as error:
         _handle_failure(client, request.roots, plan, settings, error)
         return None
-    if remainder is not None and all(map(operator.is_, remainder, plan.roots)):
+    if isinstance(outcome, UseTasks):
         _record(client, "declined", plan.roots, plan, "tasks have taken over from the engine")
     else:
-        outcome = "declined" if remainder is None else "native"
-        _record(client, outcome, plan.roots, plan, obstacle if uses_engine else None)
+        _record(client, "native" if outcome else "declined", plan.roots, plan, obstacle if uses_engine else None)
     if obstacle and settings.mode is Mode.REQUIRE:
-        if uses_engine or not plan.lacks_layout:
+        if uses_engine or not plan.translator.lacks_layout:
             raise NativeError(f"starling.native is require, but nothing runs on the engine:\n{obstacle}")
         # Released programs rely on `require` accepting these computations.
         message = f"starling.native is require, but only Python's tasks give this order:\n{obstacle}"
@@ -229,7 +230,7 @@ def _handle_failure(client: Client, roots: list[Expr], plan: Plan | None, settin
     if isinstance(error, InternalsChanged):
         fallback.warn_changed([str(error)])
     # Dask's own `meta` is often wrong. A program notices that only if its functions run again.
-    elif not (MetaMismatch.__name__ in str(error) and plan and plan.is_repeatable()):
+    elif not (classify(error).kind is FailureKind.META_MISMATCH and plan and plan.is_repeatable()):
         fallback.warn_failed(error)
 
 
@@ -247,19 +248,14 @@ def _defer(client: Client, plan: Plan, settings: Settings) -> list[Expr]:
     if not plan.is_repeatable():
         # Only `require` has such a plan, and its functions must be pickled before the call returns.
         client._session.deferrals.wait_until_sent(placeholders_of(remainder))
-    return _check_remainder(remainder, plan.request)
+    return remainder
 
 
-def _execute(client: Client, plan: Plan) -> list[Expr]:
-    """Also raises if Dask's optimizer rejects the rewritten expressions, while a fallback is still possible."""
-    roots = run_plan(client, plan)
-    if plan.request.is_result:
+def _check_remainder(roots: list[Expr], request: PlanRequest, is_deferred: bool) -> list[Expr]:
+    """Raises if Dask's optimizer rejects the rewritten expressions, while a fallback is still possible."""
+    if request.is_result and not is_deferred:
         local_names = {expr._name for expr in walk(filter(is_expr, roots)) if is_in_client(expr)}
         return Remainder(list(map(local_result, roots)), local_names)
-    return _check_remainder(roots, plan.request)
-
-
-def _check_remainder(roots: list[Expr], request: PlanRequest) -> list[Expr]:
     if any(root.dependencies() for root in roots):
         sequence = ExprSequence(*roots)
         (sequence if request.is_persisted else FinalizeCompute(sequence)).optimize().__dask_keys__()

@@ -17,7 +17,7 @@ from starling._dask_compat.parquet_reads import arrow_files
 from starling._frames.categories import CategoryColumn
 from starling._frames.column import Column
 from starling._frames.csv_tasks import csv_bytes
-from starling._frames.decline import Decline, require
+from starling._frames.decline import Code, Decline, Reason, require
 from starling._frames.expressions import Expr, ndim_of, operation_of, walk
 from starling._frames.failures import has_many_values, has_mismatch
 from starling._frames.file_inspection import CLIENT_FILES_MAX
@@ -81,7 +81,10 @@ class CostModel:
         """A quick check before translation: requires a heavy operation, and large enough inputs."""
         if self._nbytes_min:
             operations = {operation_of(item) for expr in walk(roots) for item in fused_members(expr)}
-            require(operations & (HEAVY_OPERATIONS | _LOWERED_HEAVY), "no join, grouping, reduction or sort")
+            require(
+                operations & (HEAVY_OPERATIONS | _LOWERED_HEAVY),
+                Reason("no join, grouping, reduction or sort", Code.NO_HEAVY_WORK),
+            )
         self.check_size(roots)
 
     def check_plan(self, roots: list[Expr]) -> None:
@@ -113,7 +116,10 @@ class CostModel:
         # DataFusion finds columns by a linear search, so the time to plan a query grows with their square.
         if columns > _NARROW_COLUMNS_MAX:
             nbytes_min = self._nbytes_min * (columns / _NARROW_COLUMNS_MAX) ** 2
-            require(self._input_bytes([expr]) >= nbytes_min, "too many columns for the size of the inputs")
+            require(
+                self._input_bytes([expr]) >= nbytes_min,
+                Reason("too many columns for the size of the inputs", Code.MANY_COLUMNS),
+            )
 
     def _is_selective(self, expr: Expr) -> bool:
         """True for a filter of large files that keeps so few rows that it pays not to convert the others to pandas."""
@@ -130,7 +136,10 @@ class CostModel:
 
     def check_size(self, roots: list[Expr]) -> None:
         if self._nbytes_min:
-            require(self._input_bytes(roots) >= self._nbytes_min, "inputs below starling.native-min-size")
+            require(
+                self._input_bytes(roots) >= self._nbytes_min,
+                Reason("inputs below starling.native-min-size", Code.SMALL_INPUTS),
+            )
 
     def check(self, fragment: Fragment, translate: Translator) -> None:
         sources = {table.expr._name: table.expr for table in fragment.python_tables.values()}
@@ -140,7 +149,7 @@ class CostModel:
         if not operations & HEAVY_OPERATIONS:
             is_worthwhile = fragment.goes_to_client and (not self._nbytes_min or self._is_selective(fragment.expr))
             has_tasks = any(isinstance(it, ParquetTasks if self._nbytes_min else PersistedTable) for it in tables)
-            require(is_worthwhile and not has_tasks, "only a scan")
+            require(is_worthwhile and not has_tasks, Reason("only a scan", Code.NO_HEAVY_WORK))
             require(not self._nbytes_min or not translate.python_steps.steps_for(fragment.names), _HANDOVER)
         if not self._nbytes_min:
             return
@@ -188,7 +197,10 @@ class CostModel:
         for table in tables:
             if isinstance(table, (PersistedTable, ParquetTasks)):
                 fields = [field for field in table.fields if field.name in fragment.names]
-                require(not has_mismatch(table.expr._name, fields), "partitions that have differed from their meta")
+                require(
+                    not has_mismatch(table.expr._name, fields),
+                    Reason("partitions that have differed from their meta", Code.META_MISMATCH),
+                )
 
     def _check_grouping_of_csv(self, fragment: Fragment, tables: list[Any]) -> None:
         """If tasks must parse every column anyway, the engine saves only the fixed cost of Dask's graph."""
@@ -211,7 +223,10 @@ class CostModel:
         scans = Counter(
             name for statement in (*shared, *queries) for name in statement.names if name in translate.tables
         )
-        require(not self._nbytes_min or max(scans.values(), default=0) <= _SCANS_MAX, "many results of one table")
+        require(
+            not self._nbytes_min or max(scans.values(), default=0) <= _SCANS_MAX,
+            Reason("many results of one table", Code.MANY_SCANS),
+        )
 
     def _input_bytes(self, roots: Iterable[Expr]) -> int:
         leaves = _leaves(roots)

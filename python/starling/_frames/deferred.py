@@ -20,8 +20,9 @@ from starling._core.session import Task
 from starling._dask_compat.expressions import ExprSequence, FrameExpr, Repartition
 from starling._dask_compat.graphs import Alias
 from starling._frames.deferred_tasks import defer
-from starling._frames.execution import run_plan
 from starling._frames.expressions import Expr, ndim_of, walk
+from starling._frames.loop import run_plan
+from starling._frames.outcomes import Done
 from starling._frames.planner import Plan
 from starling._frames.rules.persisted import persisted_futures
 from starling.errors import ClusterLost, FutureCancelledError, StarlingError
@@ -138,8 +139,9 @@ class _Run:
         results = self._fallback
         try:
             with deferral.interruptible():
-                pairs = zip(run_plan(self._client, self.plan), self.plan.roots, self._fallback, strict=True)
-                results = [fallback if result is root else result for result, root, fallback in pairs]
+                if isinstance(outcome := run_plan(self._client, self.plan), Done):
+                    pairs = zip(outcome.roots, self.plan.roots, self._fallback, strict=True)
+                    results = [fallback if result is root else result for result, root, fallback in pairs]
         except (ClusterLost, FutureCancelledError):
             raise
         except Exception as error:

@@ -7,25 +7,26 @@ from collections.abc import Iterable
 
 from starling._frames.advice import advice_for
 from starling._frames.broadcast_writing import BroadcastWritePlan
-from starling._frames.expressions import Expr, walk
+from starling._frames.decline import Reason
+from starling._frames.expressions import Expr, operation_of, walk
 from starling._frames.join_writing import JoinWritePlan
 from starling._frames.planner import Plan, make_plan
 from starling._frames.sql import Statement
-from starling._frames.step_names import replace_class_names, step_name
+from starling._frames.step_names import step_name
 from starling._frames.translator import FileTable, PythonTable
 
 
 def describe(plan: Plan) -> str:
     """Lists the operations from the result down to the sources, with where each runs."""
-    by_reason: dict[str, list[Expr]] = {}
+    by_reason: dict[Reason, list[Expr]] = {}
     for expr in walk(plan.roots, plan.fragments):
         if expr._name in plan.reasons:
             by_reason.setdefault(plan.reasons[expr._name], []).append(expr)
     lines = []
     for reason, exprs in reversed(by_reason.items()):
         lines += [f"Python: {_operations(exprs)}", *_reason_lines("reason:", reason, exprs)]
-    for title, reason in dict.fromkeys((step.title, step.reason) for step in reversed(plan.python_steps)):
-        lines += [f"Python: {title}", f"  reason: {reason}"]
+    for title, text in dict.fromkeys((step.title, step.reason) for step in reversed(plan.python_steps)):
+        lines += [f"Python: {title}", f"  reason: {text}"]
     if isinstance(write := plan.write, JoinWritePlan):
         lines += _source_lines(plan, write.expr, write.used_names)
         for name, item in write.inputs.items():
@@ -67,15 +68,15 @@ def _source_lines(plan: Plan, root: Expr, names: set[str]) -> list[str]:
     return lines
 
 
-def explain_reason(reason: str, exprs: list[Expr]) -> str:
-    """The reason why these expressions are declined, in the user's terms. Only a change in Dask names its classes."""
-    return reason if reason.startswith("a change in Dask") else replace_class_names(reason, walk(exprs))
+def explain_reason(reason: Reason, exprs: list[Expr]) -> str:
+    """The reason why these expressions are declined, in the user's terms."""
+    steps = (expr for expr in walk(exprs if reason.operation else ()) if operation_of(expr) == reason.operation)
+    return next((step_name(step) or "an internal step of Dask" for step in steps), reason.operation) + reason.text
 
 
-def _reason_lines(prefix: str, reason: str, exprs: list[Expr]) -> list[str]:
-    text = explain_reason(reason, exprs)
-    advice = advice_for(text)
-    return [f"  {prefix} {text}", *([f"  advice: {advice}"] if advice else [])]
+def _reason_lines(prefix: str, reason: Reason, exprs: list[Expr]) -> list[str]:
+    advice = advice_for(reason)
+    return [f"  {prefix} {explain_reason(reason, exprs)}", *([f"  advice: {advice}"] if advice else [])]
 
 
 def printable(text: str) -> str:

@@ -5,16 +5,20 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from starling._dask_compat.expressions import default_split_out, is_decomposable
+from starling._dask_compat.expressions import GroupByBase, default_split_out, is_decomposable
 from starling._frames.column import Column, Value, try_translate
 from starling._frames.decline import Decline, require, unsupported_layout
 from starling._frames.dtypes import INT64
-from starling._frames.expressions import Expr, divisions_of, is_expr, operation_of, options_of, walk
+from starling._frames.expressions import Expr, divisions_of, is_expr, operation_of, options_of, partition_bound, walk
 from starling._frames.frame import Frame, Shuffle, SortKey
 from starling._frames.partitioning import FIRST_PARTITION, hash_partition, merge_partitions
 from starling._frames.translator import DEPENDS_ON_SAMPLE, Translator
 
 SHUFFLES_AGAIN: Final = unsupported_layout("the partitions of agg, if an earlier grouping has shuffled by its keys")
+_KEEP_LABELS: Final = {
+    *("Assign", "ColumnsSetter", "Projection", "RenameFrame", "ToFrame"),
+    *("Filter", "Head", "NLargest", "NSmallest", "SortValues"),
+}
 
 
 def group_layout(translate: Translator, expr: Expr, rows: Frame) -> Frame:
@@ -80,6 +84,25 @@ def uncertain_shuffles(expr: Expr) -> list[Expr]:
             is_shuffled_join = operation_of(step) == "Merge" and min(step.left.npartitions, step.right.npartitions) > 1
             stack += () if is_shuffled_join else step.dependencies()
     return list(steps.values()) if any(map(_is_reduction, steps.values())) else []
+
+
+def has_labels_of_partitions(expr: Expr) -> bool:
+    """True if the labels of an unoptimized frame come from a `merge` or from a `reset_index` of groups, and count the
+    rows of several partitions. Dask's optimizer may fuse files, and so choose fewer. This needs no translation."""
+    expr = _origin_of_labels(expr)
+    if operation_of(expr) == "Merge":
+        return not expr.right_index and max(map(partition_bound, (expr.left, expr.right))) > 1
+    if operation_of(expr) != "ResetIndex" or not isinstance(groups := _origin_of_labels(expr.frame), GroupByBase):
+        return False
+    split_out, inputs = options_of(groups).get("split_out", 1), partition_bound(groups.frame)
+    count = default_split_out(inputs, groups.by) if split_out is None else inputs if split_out is True else 1
+    return count > 1 and not options_of(groups).get("sort")
+
+
+def _origin_of_labels(expr: Expr) -> Expr:
+    while operation_of(expr) in _KEEP_LABELS and not options_of(expr).get("ignore_index"):
+        expr = expr.frame
+    return expr
 
 
 def _is_reduction(expr: Expr) -> bool:

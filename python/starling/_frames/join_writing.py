@@ -15,7 +15,6 @@ from starling._frames.dtypes import FLOAT64, Dtype, arrow_type, labels_of, norma
 from starling._frames.expressions import Expr
 from starling._frames.frame import Frame
 from starling._frames.hash_check import check_hash
-from starling._frames.partitioning import HASH_FUNCTION
 from starling._frames.sql import Statement, names_in
 from starling._frames.translator import FileTable, PythonTable, TaskTable, Translator
 from starling._frames.writing import WriteTarget, file_column, require_fixed_dtypes, temporary_folder, write_target
@@ -25,8 +24,6 @@ if TYPE_CHECKING:
     from starling.client import Client
 
 _EXACT_FLOAT_MAX: Final = 2**53
-OLD_WORKER_ERRORS: Final = ("the workers cannot write a join", f"workers do not know the function {HASH_FUNCTION}")
-"""In the engine's error if a node is of protocol 10. The check of the hash comes first, and may run on such a node."""
 
 
 @dataclass(frozen=True)

@@ -12,7 +12,12 @@ import pandas as pd
 from starling._dask_compat.expressions import partition_boundaries
 from starling._frames import pandas_quirks
 from starling._frames.column import Column, Value, cast, require_column, try_translate
-from starling._frames.decline import Decline, unsupported_layout
+from starling._frames.decline import (
+    Code,
+    Decline,
+    Reason,
+    unsupported_layout,
+)
 from starling._frames.dtypes import FLOAT64, INT64, Kind, is_arrow
 from starling._frames.frame import Frame
 
@@ -25,7 +30,7 @@ def hash_partition(keys: Sequence[Value], count: int) -> Value:
 
     def partition(*columns: Column) -> Column:
         if pandas_quirks.HASHES_BITS_OF_FLOATS and any(column.kind is Kind.FLOAT for column in columns):
-            raise Decline(unsupported_layout("the partitions of float keys before pandas 3.1"))
+            raise Decline(unsupported_layout(Reason("the partitions of float keys before pandas 3.1", Code.OLD_PANDAS)))
         if any(column.kind is Kind.BOOLEAN and is_arrow(column.dtype) for column in columns):
             # Unlike other booleans, Dask does not hash them as floats.
             raise Decline(unsupported_layout("the partitions of Arrow's booleans"))

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Final
 
 from starling._frames.broadcast_writing import plan_broadcast_write
 from starling._frames.convert import Field
 from starling._frames.costs import HEAVY_OPERATIONS, CostModel
-from starling._frames.decline import Decline, require
+from starling._frames.decline import Code, Decline, Reason, no_rule, require
 from starling._frames.expressions import (
     Expr,
     is_frame_expr,
@@ -23,9 +23,9 @@ from starling._frames.expressions import (
 )
 from starling._frames.file_inspection import FileInspector
 from starling._frames.fragment import Fragment, make_fragment
-from starling._frames.group_layout import SHUFFLES_AGAIN, uncertain_shuffles
+from starling._frames.group_layout import SHUFFLES_AGAIN, has_labels_of_partitions, uncertain_shuffles
 from starling._frames.join_writing import JoinWritePlan, plan_join_write
-from starling._frames.python_steps import Evaluation, Step, StepResults
+from starling._frames.python_steps import Evaluation, Findings, Step
 from starling._frames.rules.persisted import persisted_futures
 from starling._frames.rules.python_calls import MAY_CALL_USERS
 from starling._frames.self_checks import find_change, postponing
@@ -36,7 +36,7 @@ _ROUNDS_MAX: Final = 32
 """The limit on planning rounds, each of which rejects conflicting fragments. Beyond it, Python tasks run everything."""
 _REPEATABLE: Final = {*RULES, "FromPandas"} - HEAVY_OPERATIONS - {"FromMapProjectable", *MAY_CALL_USERS}
 """Cheap operations without side effects."""
-_USER_FUNCTIONS: Final = "futures of rows that come from the program's functions"
+_USER_FUNCTIONS: Final = Reason("futures of rows that come from the program's functions", Code.FUTURES_OF_FUNCTIONS)
 
 
 @dataclass(frozen=True)
@@ -58,7 +58,7 @@ class PlanRequest:
     inspector: FileInspector = field(default_factory=FileInspector)
     may_write_join: bool = True
     """False if some workers are of an earlier release."""
-    step_results: StepResults = field(default_factory=StepResults)
+    findings: Findings = field(default_factory=Findings)
 
 
 @dataclass
@@ -66,12 +66,10 @@ class Plan:
     request: PlanRequest
     translator: Translator
     fragments: dict[str, Fragment] = field(default_factory=dict)
-    reasons: dict[str, str] = field(default_factory=dict)
+    reasons: dict[str, Reason] = field(default_factory=dict)
     """The reason why each expression falls back to Python tasks, by expression name."""
     write: WritePlan | JoinWritePlan | None = None
     """Set instead of `fragments` if the only root is a `to_parquet` that the engine runs."""
-    lacks_layout: bool = False
-    """True if an operation fell back to Python because the engine could not reproduce its order or partitioning."""
     postponed_checks: list[str] = field(default_factory=list)
     """The self-checks that must pass before the result of the only fragment is used. They run beside its query."""
 
@@ -122,9 +120,8 @@ class Plan:
         return substitute(self.roots, pin_reads(walk(fragment.expr for fragment in self.fragments.values())) | results)
 
 
-def make_plan(request: PlanRequest, fully_matched: Collection[str] = ()) -> Plan:
-    """Plans a request. `fully_matched` has the ids of the outer join sides known to have no unmatched rows."""
-    plan = _empty_plan(request, fully_matched)
+def make_plan(request: PlanRequest) -> Plan:
+    plan = _empty_plan(request)
     if not (request.is_result and len(plan.roots) == 1 and operation_of(plan.roots[0]) == "ToParquet"):
         return _find_fragments(plan)
     try:
@@ -132,7 +129,7 @@ def make_plan(request: PlanRequest, fully_matched: Collection[str] = ()) -> Plan
         return _plan_write(plan)
     except (Decline, RecursionError) as decline:
         plan = _find_fragments(plan)
-        plan.reasons[plan.roots[0]._name] = str(decline)
+        plan.reasons[plan.roots[0]._name] = _reason_of(decline)
     return plan
 
 
@@ -168,11 +165,9 @@ def are_independent_writes(requests: Iterable[PlanRequest]) -> bool:
     return not any(os.path.join(os.path.realpath(path), "").startswith(tuple(folders)) for path in paths)
 
 
-def _empty_plan(request: PlanRequest, fully_matched: Collection[str] = ()) -> Plan:
-    changes, inspector = request.upstream_changes, request.inspector
-    translator = Translator(
-        request.roots, request.is_optimized, changes, inspector, fully_matched, request.step_results
-    )
+def _empty_plan(request: PlanRequest) -> Plan:
+    changes = request.upstream_changes
+    translator = Translator(request.roots, request.is_optimized, changes, request.inspector, request.findings)
     translator.estimates_speed = request.costs.is_enabled
     return Plan(request, translator)
 
@@ -194,26 +189,39 @@ def _plan_write(plan: Plan) -> Plan:
         plan.request.costs.check_broadcast_write(root)
     # The fragments must not inherit the inputs that this plan leaves to Python.
     plan = _empty_plan(plan.request if plan.request.is_optimized else _optimize(plan.request))
-    while not plan.write:
-        try:
-            is_broadcast = plan.translator(plan.roots[0].frame).origin in plan.translator.broadcast_joins
-            if is_broadcast:
-                plan.request.costs.check_broadcast_write(root)
-            plan.write = (plan_broadcast_write if is_broadcast else plan_join_write)(plan.translator, plan.roots[0])
-        except Decline as decline:
-            if not plan.translator.try_python_fallback(decline.unsupported):
-                raise
+    translate, (optimized,) = plan.translator, plan.roots
+
+    def plan_join() -> JoinWritePlan:
+        if translate(optimized.frame).origin not in translate.broadcast_joins:
+            return plan_join_write(translate, optimized)
+        plan.request.costs.check_broadcast_write(root)
+        return plan_broadcast_write(translate, optimized)
+
+    plan.write = translate.with_fallbacks(plan_join)
     require(plan.request.may_wait or plan.is_repeatable(), _USER_FUNCTIONS)
     return plan
 
 
 def _find_fragments(plan: Plan) -> Plan:
-    """Plans the unoptimized expressions first. Dask's optimizer is slower than many queries, so it runs only if it
-    affects the result."""
-    request = _Planner(plan).run().request
-    if request.is_optimized or not _needs_optimizer(plan):
-        return plan
-    return _Planner(_empty_plan(_optimize(request), plan.translator.fully_matched)).run()
+    """Dask's optimizer is slower than many queries, so it runs only if it affects the result. Unless that is plain from
+    the expressions, they are first planned as they are."""
+    request = plan.request
+    if request.is_optimized or not _shows_optimizer(request):
+        _Planner(plan).run()
+        if request.is_optimized or not _needs_optimizer(plan):
+            return plan
+    return _Planner(_empty_plan(_optimize(request))).run()
+
+
+def _shows_optimizer(request: PlanRequest) -> bool:
+    """True if the engine may be worth using, and a result has labels that restart in partitions of Dask's choice."""
+    if not (request.is_result and any(map(has_labels_of_partitions, request.roots))):
+        return False
+    try:
+        request.costs.check_plan(request.roots)
+    except (Decline, RecursionError):
+        return False
+    return True
 
 
 def _needs_optimizer(plan: Plan) -> bool:
@@ -230,7 +238,7 @@ def _needs_optimizer(plan: Plan) -> bool:
 class _Planner:
     def __init__(self, plan: Plan) -> None:
         self._plan, self._request = plan, plan.request
-        self._rejected: dict[str, str] = {}
+        self._rejected: dict[str, Reason] = {}
 
     def run(self) -> Plan:
         plan = self._plan
@@ -245,7 +253,7 @@ class _Planner:
                     return plan
             raise Decline("too many steps that Python and the engine would share")
         except (Decline, RecursionError) as decline:
-            plan.fragments, plan.reasons = {}, {root._name: str(decline) for root in plan.roots}
+            plan.fragments, plan.reasons = {}, {root._name: _reason_of(decline) for root in plan.roots}
             return plan
 
     def _choose_fragments(self) -> None:
@@ -259,24 +267,17 @@ class _Planner:
                 is_result = self._request.is_result and expr._name not in read_by_python
                 plan.fragments[expr._name] = self._fragment(expr, is_result)
             except Decline as decline:
-                plan.reasons[expr._name] = str(decline)
-                if str(decline) == NEEDS_OPTIMIZER.reason and not self._request.is_optimized:
+                plan.reasons[expr._name] = decline.reason
+                if decline.reason.code is Code.NEEDS_OPTIMIZER and not self._request.is_optimized:
                     return
                 read_by_python.update(item._name for item in expr.dependencies())
 
     def _fragment(self, expr: Expr, is_result: bool) -> Fragment:
         require(expr._name not in self._rejected, self._rejected.get(expr._name, ""))
-        require(is_frame_expr(expr), operation_of(expr))
+        require(is_frame_expr(expr), no_rule(operation_of(expr)))
         self._request.costs.check_result_width(expr)
         translate = self._plan.translator
-        while True:
-            try:
-                fragment = make_fragment(translate, expr, is_result)
-                break
-            except Decline as decline:
-                self._plan.lacks_layout |= decline.unsupported.is_layout
-                if not translate.try_python_fallback(decline.unsupported):
-                    raise
+        fragment = translate.with_fallbacks(lambda: make_fragment(translate, expr, is_result))
         self._request.costs.check(fragment, translate)
         self._check_steps(fragment)
         if not all(map(_is_repeatable, walk(table.expr for table in fragment.python_tables.values()))):
@@ -300,7 +301,7 @@ class _Planner:
             runs_once = len({step.key for step in calls}) == len(calls) and sources.isdisjoint(
                 it.expr._name for it in calls
             )
-            require(runs_once, "Python computes the same input")
+            require(runs_once, Reason("Python computes the same input", Code.SHARED_INPUT))
 
     def _reject_duplicated_work(self) -> bool:
         """Rejects fragments that share an input with Python tasks. That input would run twice, possibly with different
@@ -311,7 +312,7 @@ class _Planner:
             for name, fragment in plan.fragments.items()
             if any(expr._name in plan.reasons and not _is_repeatable(expr) for expr in walk([fragment.expr]))
         ]
-        self._rejected.update(dict.fromkeys(conflicts, "Python computes the same input"))
+        self._rejected.update(dict.fromkeys(conflicts, Reason("Python computes the same input", Code.SHARED_INPUT)))
         return bool(conflicts)
 
     def _reject_sample_changes(self) -> bool:
@@ -331,7 +332,7 @@ class _Planner:
         if input_fragments and (change := plan.translator.find_change("seeded sample")):
             conflicts, reason = input_fragments, change
         self._rejected.update(dict.fromkeys(conflicts, reason))
-        plan.lacks_layout |= bool(conflicts)
+        plan.translator.lacks_layout |= bool(conflicts)
         return bool(conflicts)
 
     def _reject_shuffle_changes(self) -> bool:
@@ -342,8 +343,12 @@ class _Planner:
             step._name for expr in remainder for step in uncertain_shuffles(expr) if step._name in plan.fragments
         ]
         self._rejected.update(dict.fromkeys(conflicts, SHUFFLES_AGAIN.reason))
-        plan.lacks_layout |= bool(conflicts)
+        plan.translator.lacks_layout |= bool(conflicts)
         return bool(conflicts)
+
+
+def _reason_of(error: Decline | RecursionError) -> Reason:
+    return error.reason if isinstance(error, Decline) else Reason(str(error))
 
 
 def _is_repeatable(expr: Expr) -> bool:

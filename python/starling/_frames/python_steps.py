@@ -13,7 +13,11 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from starling._frames.column import Column, Value, require_column, table_column
-from starling._frames.decline import UnsupportedColumn, require
+from starling._frames.decline import (
+    UnsupportedColumn,
+    require,
+    unsupported_dtype,
+)
 from starling._frames.dtypes import NUMBERS, Dtype, Kind, kind_of
 from starling._frames.expressions import Expr, operation_of
 from starling._frames.frame import Frame
@@ -91,9 +95,11 @@ class Intermediate(UnsupportedColumn):
 
 
 @dataclass
-class StepResults:
-    """What running the sources and stages has shown. A computation keeps it when it is planned again."""
+class Findings:
+    """What the runs of a computation have shown. It keeps them when it is planned again."""
 
+    fully_matched: set[str] = field(default_factory=set)
+    """The ids of the join sides that have no unmatched rows, and of the times that have NaT."""
     dtypes: dict[tuple[str, int], Dtype] = field(default_factory=dict)
     """For the steps whose example had another dtype."""
     sources: dict[str, Any] = field(default_factory=dict)
@@ -113,7 +119,7 @@ class Stage:
 class PythonSteps:
     """The steps of a translation, by the names of their columns."""
 
-    def __init__(self, ctes: CteBuilder, results: StepResults) -> None:
+    def __init__(self, ctes: CteBuilder, results: Findings) -> None:
         self._ctes, self.results = ctes, results
         self.steps: dict[str, Step] = {}
         self.stages: dict[str, Stage] = {}
@@ -144,7 +150,7 @@ class PythonSteps:
         self._ctes.add_column(stage.extension, name, needed)
         dtype = self.dtype_of(name)
         if dtype is None or kind_of(dtype) not in RESULT_KINDS:
-            return Intermediate(f"the dtype {dtype} of {step.title}", name=name)
+            return Intermediate(unsupported_dtype(dtype, f" of {step.title}"), name=name)
         column = require_column(table_column(name, dtype))
         self._outputs[column] = name
         return column

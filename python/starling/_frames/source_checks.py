@@ -24,8 +24,9 @@ from starling._frames.categories import (
 )
 from starling._frames.convert import Field, MetaMismatch, schema_of
 from starling._frames.dtypes import arrow_type, is_provisional, kind_of, same_dtype
+from starling._frames.outcomes import PlanOutdated, ReplanReason
 from starling._frames.sql import Statement
-from starling._frames.step_execution import PlanOutdated, common_dtype
+from starling._frames.step_execution import common_dtype
 from starling._frames.translator import Translator, dtype_key
 from starling._sql.arrow_exchange import Partitions, fetch_rows
 from starling.errors import FutureCancelledError, StarlingError
@@ -84,7 +85,7 @@ def category_queries(translator: Translator, names: Collection[str]) -> list[tup
 
 
 def check_categories(client: Client, translator: Translator, names: Collection[str], tables: Mapping[str, Any]) -> None:
-    found, checks = translator.python_steps.results.sources, translator.category_checks.items()
+    found, checks = translator.findings.sources, translator.category_checks.items()
     columns = [item for name, item in checks if name in names and isinstance(item, CategoryColumn)]
     for column in columns:
         if len(tables[column.table].futures) > 4 * _SAMPLE_PARTITIONS:
@@ -101,14 +102,14 @@ def check_categories(client: Client, translator: Translator, names: Collection[s
         elif categories is None or not same_dtype(categories.dtype, column.assumed.dtype):
             raise MetaMismatch("the categories of a column have changed while it was read")
     if is_outdated:
-        raise PlanOutdated
+        raise PlanOutdated(ReplanReason.CATEGORIES)
     queries = category_queries(translator, names)
     for query, statement in queries:
         _run_query(
             client, query, statement, {name: it for name, it in tables.items() if name in statement.names}, found
         )
     if queries:
-        raise PlanOutdated
+        raise PlanOutdated(ReplanReason.CATEGORIES)
 
 
 def _run_query(
@@ -134,7 +135,7 @@ def _check_sample(key: str, assumed: Categories, partitions: Sequence[PartitionC
         categories = combine_categories(partitions)
         if categories is None or categories.agreement < assumed.agreement:
             _record({}, key, categories)
-            raise PlanOutdated
+            raise PlanOutdated(ReplanReason.CATEGORIES)
 
 
 def _record(found: dict[str, Any], key: str, categories: Categories | None) -> None:
@@ -177,7 +178,7 @@ def check_dtypes(
         if not same_dtype(dtype, field.dtype):
             changes[dtype_key(translator.sources[name], field)] = dtype
     if changes:
-        translator.python_steps.results.sources.update(changes)
+        translator.findings.sources.update(changes)
         return False
     cast = partial(step_tasks.cast_columns, {field.name: arrow_type(field.dtype) for field in reported})
     is_same = (all(same_dtype(report[it.name][0], it.dtype) for it in reported) for report in reports)

@@ -17,6 +17,7 @@ from starling._frames.decline import Decline
 from starling._frames.dtypes import NUMBERS, Dtype, Kind, arrow_type, kind_of, same_dtype
 from starling._frames.fragment import Fragment
 from starling._frames.frame import Shuffle
+from starling._frames.outcomes import PlanOutdated, ReplanReason
 from starling._frames.python_steps import KEY_KINDS, Evaluation, PythonSteps
 from starling._frames.sql import Statement
 from starling._sql.arrow_exchange import Partitions, fetch_rows, store_rows
@@ -26,11 +27,6 @@ if TYPE_CHECKING:
 
 _CASES_MAX: Final = 512
 """The engine takes about 75 µs to plan each."""
-
-
-class PlanOutdated(Exception):
-    """A step or a source is not as the plan has assumed, or a postponed self-check has failed. That has been recorded,
-    and the computation must be planned again."""
 
 
 def stage_runs(
@@ -94,7 +90,7 @@ class StageRun:
                 if self._steps.needs_lookup.issuperset(steps) and not has_started:
                     for step in steps:
                         failures.record_many_values(step.expr._name)
-                    raise PlanOutdated
+                    raise PlanOutdated(ReplanReason.MANY_VALUES)
                 return False
             added = [name for name in statement.added if source in self._shapes(self._steps.needed_for([name]))]
             results, dtypes = self._computation(added, [], [source])(values)
@@ -166,7 +162,7 @@ class StageRun:
                 found[step.key] = dtype
         if found:
             known.update(found)
-            raise PlanOutdated
+            raise PlanOutdated(ReplanReason.DTYPES)
 
 
 def common_dtype(reports: Sequence[tuple[int, Dtype]], shows_partitions: bool) -> Dtype:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import re
-from collections.abc import Iterable
 from typing import Final
 
 import dask.dataframe as dd
@@ -60,7 +59,6 @@ _IRREGULAR: Final = {
 _AFFIXES: Final = re.compile(r"^Blockwise|(Frame|Series|Index|Columns|Align|Blockwise|(Non)?Numeric|Divisions)$")
 _FAMILIES: Final = re.compile(r"(groupby\.(?:Group[Bb]y|DecomposableGroupby|HolisticGroupby)?|Resample|Rolling)(\w+)")
 _FAMILY_METHODS: Final = {"aggregation": "agg", "getgroup": "get_group"}
-_CLASS_NAME: Final = re.compile(r"(?<![\w.])(?:[a-z_]\w*\.)*_?[A-Z]\w*")
 
 
 def step_name(expr: Expr) -> str | None:
@@ -77,7 +75,7 @@ def step_name(expr: Expr) -> str | None:
         return f".{options.get('name') or options.get('op')}"
     if operation == "FromMapProjectable":
         return _name_from_map(expr)
-    return _name_operation(operation)
+    return name_operation(operation)
 
 
 def _name_from_map(expr: Expr) -> str:
@@ -91,7 +89,7 @@ def _name_from_map(expr: Expr) -> str:
 
 
 @functools.lru_cache(maxsize=1024)
-def _name_operation(operation: str) -> str:
+def name_operation(operation: str) -> str:
     if match := _FAMILIES.fullmatch(operation.rpartition("resample.")[2]):
         family, method = match[1].partition(".")[0].lower(), match[2].lower()
         return f"{family}(...).{_FAMILY_METHODS.get(method) or _public_names().get(method, method).lstrip('.')}"
@@ -111,14 +109,3 @@ def _public_names() -> dict[str, str]:
     functions = {name: name for name in dir(dd) if name.islower()}
     methods = {name: f".{name}" for kind in (dd.Index, dd.Series, dd.DataFrame) for name in dir(kind)}
     return {name.replace("_", ""): text for name, text in (functions | methods).items() if not name.startswith("_")}
-
-
-def replace_class_names(text: str, exprs: Iterable[Expr]) -> str:
-    """Replaces the class names of these expressions in a rule's reason. Of several with one class, the first counts."""
-    if not (words := set(_CLASS_NAME.findall(text))):
-        return text
-    names: dict[str, str] = {}
-    for expr in exprs:
-        if (operation := operation_of(expr)) in words and operation not in names:
-            names[operation] = step_name(expr) or "an internal step of Dask"
-    return _CLASS_NAME.sub(lambda match: names.get(match[0], match[0]), text)

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
+from starling._frames.decline import Code, Reason
 from starling._frames.explanation import explain_reason, printable
 from starling._frames.expressions import Expr, walk
 from starling._frames.planner import Plan
 from starling._frames.step_names import step_name
-
-_CONSEQUENCES: Final = ("only a scan", "no join, grouping, reduction or sort")
-"""A step has these reasons because a later one stays in Python, unless no step has another."""
 
 
 class Summary(NamedTuple):
@@ -39,13 +37,14 @@ def summarize(roots: list[Expr], plan: Plan | None, obstacle: str | None = None)
     native -= {step.expr._name for step in plan.python_steps}
     causes = [(table.reason, list(walk([table.expr]))) for table in tables.values()]
     causes += [(plan.reasons[it._name], [it]) for it in walk(roots, plan.fragments) if it._name in plan.reasons]
-    cause = min(causes, key=lambda cause: cause[0] in _CONSEQUENCES, default=None)
+    # A step has no heavy work because a later one stays in Python, unless no step has another reason.
+    cause = min(causes, key=lambda cause: cause[0].code is Code.NO_HEAVY_WORK, default=None)
     reason = cause and printable(_describe_cause(*cause))
     reason = reason or next((printable(f"{step.title}: {step.reason}") for step in plan.python_steps), None)
     return Summary(printable(name), len(names), len(native & names.keys()), reason)
 
 
-def _describe_cause(reason: str, exprs: list[Expr]) -> str:
+def _describe_cause(reason: Reason, exprs: list[Expr]) -> str:
     """The step is the first one that the reason names, or else the last one."""
     text = explain_reason(reason, exprs)
     names = list(filter(None, map(step_name, walk(exprs[-1:])))) or ["data frame"]

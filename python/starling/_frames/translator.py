@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import dataclasses
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, TypeVar
 
 import numpy as np
 import pandas as pd
@@ -13,27 +12,40 @@ import pandas as pd
 from starling._dask_compat.expressions import InternalsChanged
 from starling._frames.column import Column, Value, literal, require_column, table_column
 from starling._frames.convert import ROW_BITS, Field
-from starling._frames.decline import Decline, UnsupportedColumn, require, unsupported_layout
+from starling._frames.decline import (
+    Code,
+    Decline,
+    Reason,
+    UnsupportedColumn,
+    no_rule,
+    require,
+    unsupported_layout,
+)
 from starling._frames.dtypes import INT64, dtypes_of, index_dtypes, labels_of
 from starling._frames.expressions import Expr, divisions_of, is_expr, ndim_of, operation_of, partition_bound, walk
 from starling._frames.file_inspection import FileInspector
 from starling._frames.frame import Frame, SortKey
 from starling._frames.partitioning import FIRST_PARTITION, row_number
-from starling._frames.python_steps import PythonSteps, StepResults
+from starling._frames.python_steps import Findings, PythonSteps
 from starling._frames.repetition import RepetitionLimit
 from starling._frames.self_checks import find_change
 from starling._frames.sql import CteBuilder
 
+_T = TypeVar("_T")
 Rule: TypeAlias = Callable[["Translator", Expr], Frame]
 
 RULES: Final[dict[str, Rule]] = {}
 _SPECIAL_RULES: Final[dict[str, list[tuple[Callable[[Expr], bool], Rule]]]] = {}
 
 NEEDS_OPTIMIZER: Final = UnsupportedColumn(
-    "labels, order or partitions that Dask's optimizer chooses", has_no_fallback=True
+    Reason("labels, order or partitions that Dask's optimizer chooses", Code.NEEDS_OPTIMIZER), has_no_fallback=True
 )
 """If a result needs this placeholder, the planner runs Dask's optimizer and translates again."""
-DEPENDS_ON_SAMPLE: Final = unsupported_layout("labels, order or partitions that depend on the sample of a sort")
+DEPENDS_ON_SAMPLE: Final = unsupported_layout(
+    Reason("labels, order or partitions that depend on the sample of a sort", Code.SORT_SAMPLE)
+)
+READER_PREFIX: Final = "reader of "
+"""Before the name of a read: the `fallback_input` for which tasks read its files."""
 
 
 def rule(*operations: str) -> Callable[[Rule], Rule]:
@@ -73,7 +85,7 @@ class PythonTable:
 
     expr: Expr
     fields: list[Field]
-    reason: str
+    reason: Reason
 
 
 @dataclass(frozen=True)
@@ -85,8 +97,6 @@ class TaskTable:
     """Given the needed fields: each task's function and arguments. It returns `as_partition` of `schema_of(fields)`."""
     description: str
     """For `explain`, so it must not contain credentials."""
-    failed_call: Callable[[str], tuple[Any, ...] | None] | None = dataclasses.field(default=None, kw_only=True)
-    """Given the error of a query: Dask's own call for the partition that has caused it, if any."""
 
 
 class Translator:
@@ -98,8 +108,7 @@ class Translator:
         is_optimized: bool,
         upstream_changes: set[str],
         inspector: FileInspector,
-        fully_matched: Collection[str] = (),
-        step_results: StepResults | None = None,
+        findings: Findings,
     ) -> None:
         self.roots, self.inspector = roots, inspector
         self._upstream_changes = upstream_changes
@@ -107,7 +116,7 @@ class Translator:
         self.is_optimized = is_optimized
         """True if the roots have been through Dask's logical optimizer."""
         self.ctes = CteBuilder()
-        self.python_steps = PythonSteps(self.ctes, step_results or StepResults())
+        self.python_steps = PythonSteps(self.ctes, findings)
         self.repetition = RepetitionLimit()
         self.tables: dict[str, FileTable | PythonTable | TaskTable] = {}
         self.unmatched_checks: dict[str, tuple[str, str]] = {}
@@ -123,15 +132,16 @@ class Translator:
         """For each join that keeps the partitions of one input: the origin of that input, and the CTE of the other."""
         self.shuffled_joins: dict[str, dict[str, Value]] = {}
         """For each join whose inputs Dask shuffles: the CTE of each input, with the partition of its rows."""
-        self.fully_matched = fully_matched
-        """The ids of the join sides that turned out to have no unmatched rows, and of the times that have NaT."""
+        self.findings = findings
         filters = () if is_optimized else (expr for expr in walk(roots) if operation_of(expr) == "Filter")
         self._filtered = {expr._name for expr in walk(filters)}
-        self._python_inputs: dict[str, str] = {}
+        self._python_inputs: dict[str, Reason] = {}
         self._translations: dict[str, Frame | UnsupportedColumn] = {}
         self._python_frames: dict[str, Frame] = {}
         self._numbered: dict[str | None, Frame] = {}
         """The frames from :meth:`number_rows` whose labels do not restart, by their relations."""
+        self.lacks_layout = False
+        """True if an operation stays in Python because the engine cannot reproduce its order or partitioning."""
         self.estimates_speed = False
         """True if the cost model is on, so that rules may choose by the size of their inputs."""
 
@@ -152,27 +162,27 @@ class Translator:
     def _apply_rule(self, expr: Expr) -> Frame:
         operation = operation_of(expr)
         special = next((rule for applies, rule in _SPECIAL_RULES.get(operation, ()) if applies(expr)), None)
-        require(special or operation in RULES, operation)
+        require(special or operation in RULES, no_rule(operation))
         self.require_unchanged(operation)
         frame = (special or RULES[operation])(self, expr)
         if ndim_of(expr):
             _require_supported_meta(expr._meta)
-            require(len(frame.columns) == len(labels_of(expr._meta)), f"{operation} with these columns")
-            require(len(frame.index) == expr._meta.index.nlevels, f"{operation} with this index")
+            require(len(frame.columns) == len(labels_of(expr._meta)), no_rule(operation, " with these columns"))
+            require(len(frame.index) == expr._meta.index.nlevels, no_rule(operation, " with this index"))
         return frame
 
-    def find_change(self, *checks: str) -> str | None:
+    def find_change(self, *checks: str) -> Reason | None:
         """Runs these self-checks. Returns the reason for declining if one fails, and otherwise None."""
         change = next(filter(None, map(find_change, checks)), None)
-        return change and self._record_change(change)
+        return self._record_change(change) if change else None
 
     def require_unchanged(self, *checks: str) -> None:
         if reason := self.find_change(*checks):
             raise Decline(reason)
 
-    def _record_change(self, change: str) -> str:
+    def _record_change(self, change: str) -> Reason:
         self._upstream_changes.add(change)
-        return f"a change in Dask or pandas: {change}"
+        return Reason(f"a change in Dask or pandas: {change}", Code.UPSTREAM_CHANGE)
 
     def input(self, expr: Expr) -> Frame:
         """Translates the input of a join, grouping, reduction or sort. If that is declined, Python tasks compute the
@@ -184,7 +194,7 @@ class Translator:
         except Decline as decline:
             if self._has_untried_fallback(decline.unsupported):
                 raise
-            return self._from_python(expr, decline.unsupported.reason)
+            return self._from_python(expr, decline.reason)
 
         def with_fallback(value: Value) -> Value:
             needs_fallback = (
@@ -200,14 +210,28 @@ class Translator:
 
         return frame.map_values(with_fallback)
 
-    def try_python_fallback(self, unsupported: UnsupportedColumn) -> bool:
-        """Assigns the input behind an unsupported column to Python tasks. Returns false if translating again would not
-        help."""
-        if unsupported.fallback_input is None or not self._has_untried_fallback(unsupported):
-            return False
-        self._python_inputs[unsupported.fallback_input] = unsupported.reason
-        self._translations.clear()
-        return True
+    def with_fallbacks(self, plan: Callable[[], _T]) -> _T:
+        """Calls `plan` until it succeeds, or needs an unsupported column that Python tasks cannot supply. After each
+        decline, they compute one more input, and only what depends on that input is translated again."""
+        while True:
+            try:
+                return plan()
+            except Decline as decline:
+                self.lacks_layout |= decline.unsupported.is_layout
+                if not self._has_untried_fallback(decline.unsupported):
+                    raise
+                fallback = str(decline.unsupported.fallback_input)
+                self._python_inputs[fallback] = decline.reason
+                self._forget_dependents(fallback.removeprefix(READER_PREFIX))
+
+    def _forget_dependents(self, name: str) -> None:
+        """Also forgets the expressions that rules have built, whose inputs are not known."""
+        independent: set[str] = set()
+        exprs = list(walk(self.roots))
+        for expr in exprs if any(expr._name == name for expr in exprs) else ():
+            if expr._name != name and all(item._name in independent for item in expr.dependencies()):
+                independent.add(expr._name)
+        self._translations = {key: done for key, done in self._translations.items() if key in independent}
 
     def has_fallen_back(self, fallback_input: str) -> bool:
         return fallback_input in self._python_inputs
@@ -215,11 +239,11 @@ class Translator:
     def _has_untried_fallback(self, unsupported: UnsupportedColumn) -> bool:
         return unsupported.fallback_input is not None and unsupported.fallback_input not in self._python_inputs
 
-    def _from_python(self, expr: Expr, reason: str) -> Frame:
+    def _from_python(self, expr: Expr, reason: Reason) -> Frame:
         if expr._name not in self._python_frames:
             # If a shortcut failed, the program's functions would run again.
             self.ctes.uses_shortcuts = False
-            found = self.python_steps.results.sources
+            found = self.findings.sources
             fields = [
                 field._replace(dtype=found.get(dtype_key(expr._name, field), field.dtype))
                 for field in self.fields_of(expr._meta)
@@ -333,7 +357,7 @@ class Translator:
 
 
 def dtype_key(source: str, field: Field) -> str:
-    """The key of a field's real dtype in `StepResults.sources`."""
+    """The key of a field's real dtype in `Findings.sources`."""
     return f"dtype of {field.source} {field.key!r} of {source}"
 
 

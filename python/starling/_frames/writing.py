@@ -19,10 +19,9 @@ from fsspec.implementations.local import LocalFileSystem
 from starling._dask_compat.expressions import fusion_buckets
 from starling._dask_compat.frames import ArrowDatasetEngine
 from starling._frames.column import Column, require_column
-from starling._frames.decline import Decline, require
+from starling._frames.decline import Code, Decline, Reason, require
 from starling._frames.dtypes import Dtype, Kind, arrow_type, labels_of, normalize_type, same_dtype
 from starling._frames.expressions import Expr, operation_of, options_of, walk
-from starling._frames.read_failures import ReadError
 from starling._frames.sql import Statement
 from starling._frames.translator import FileTable, Translator
 from starling._sql.arrow_exchange import CsvFiles, NumberedFiles, receive_rows, start_write
@@ -46,6 +45,14 @@ _REFUSALS_MAX: Final = 2
 """If the engine has refused this many more files than it has written, tasks write the rest."""
 _TASK_FILE: Final = "task-{}"
 """A task's file never has the name of a query's, since a cancelled query may still create that."""
+
+
+class ReadError(Exception):
+    """Dask's own task cannot read a partition. `error` is its exception, which the program gets."""
+
+    def __init__(self, error: BaseException) -> None:
+        super().__init__(error)
+        self.error = error
 
 
 class PartlyWritten(OSError):
@@ -90,7 +97,7 @@ def write_target(translate: Translator, expr: Expr) -> WriteTarget:
     compression = _COMPRESSIONS.get(str(extras["compression"]).lower(), "")
     is_supported = options["engine"] is ArrowDatasetEngine and extras.keys() <= _OPTIONS and compression
     has_extra_options = options["partition_on"] or options["write_metadata_file"] or extras["custom_metadata"]
-    require(is_supported and not has_extra_options, "to_parquet with these options")
+    require(is_supported and not has_extra_options, Reason("to_parquet with these options", Code.WRITE_OPTIONS))
     schema = _file_schema(expr.frame._meta, extras["schema"], extras["index_cols"])
     name_function = options["name_function"] or "part.{}.parquet".format
     return WriteTarget(options["path"], schema, compression, name_function, options["offset"])
@@ -130,11 +137,14 @@ def _fuse_as_dask(expr: Expr, paths: list[str]) -> list[list[int]]:
 def _file_schema(meta: Any, schema: Any, index: list[str]) -> pa.Schema:
     """With the metadata by which pandas restores dtypes and index."""
     has_all_columns = isinstance(schema, pa.Schema) and len(schema) and sorted(schema.names) == sorted(labels_of(meta))
-    require(has_all_columns and all(field.nullable for field in schema), "to_parquet with this schema")
+    require(
+        has_all_columns and all(field.nullable for field in schema),
+        Reason("to_parquet with this schema", Code.WRITE_SCHEMA),
+    )
     try:
         return pa.Table.from_pandas(meta.set_index(index) if index else meta, schema, bool(index)).schema
     except (pa.ArrowException, KeyError, ValueError):
-        raise Decline("to_parquet with this schema") from None
+        raise Decline(Reason("to_parquet with this schema", Code.WRITE_SCHEMA)) from None
 
 
 def file_column(column: Column, dtype: Dtype, file_type: pa.DataType) -> str:
@@ -150,7 +160,10 @@ def require_fixed_dtypes(translate: Translator, names: Collection[str]) -> None:
     """Declines a write that depends on an assumption, since it runs no query that would check one."""
     reason = "to_parquet of integers that are floats only in the partitions with a gap or NaT"
     require(translate.unmatched_checks.keys().isdisjoint(names), reason)
-    require(translate.category_checks.keys().isdisjoint(names), "to_parquet that depends on unknown categories")
+    require(
+        translate.category_checks.keys().isdisjoint(names),
+        Reason("to_parquet that depends on unknown categories", Code.UNKNOWN_CATEGORIES),
+    )
 
 
 def run_write(client: Client, write: WritePlan) -> None:

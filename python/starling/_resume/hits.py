@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from starling._core import plain_results
 from starling._core.session import Session
 from starling._protocol import call_format
+from starling._protocol.failure_kinds import FailureKind, classify
 from starling._resume.journal import loading
 from starling._resume.journal.executions import Execution
 from starling._resume.journal.records import NO_KEY, Extent
@@ -222,7 +223,7 @@ class Hits:
     def drop_unreadable(self, error: Exception) -> bool:
         """True for the error of a verified value that has become unreadable, as when the journal was deleted. No large
         value is used after that."""
-        if not isinstance(error, ResumeError) or not str(error).startswith(loading.LOAD_FAILURE):
+        if not isinstance(error, ResumeError) or classify(error).kind is not FailureKind.SAVED_RESULT_LOST:
             return False
         values = self._contents.values
         for key in [key for key, saved in list(values.items()) if isinstance(saved.decode()[1], Extent)]:

@@ -16,6 +16,7 @@ from starling._core import event_loop
 from starling._core.durations import deadline
 from starling._core.session import Session
 from starling._deploy import connecting
+from starling._protocol.failure_kinds import FailureKind, classify
 from starling._servers.node import SCHEDULER_CLOSING, logger
 from starling._servers.scheduler import SHUTDOWN_VARIABLE
 
@@ -70,9 +71,7 @@ def shut_down(address: str, secret_file: str | None = None, n_workers: int = 0) 
 def _is_gone(address: str, error: Exception) -> bool:
     # A scheduler on loopback may have had a secret of its own, which it removes when it ends.
     is_local = "://127." in address or "://[::1]" in address
-    return str(error).startswith("nobody listens") or (
-        is_local and str(error).startswith("no cluster secret was found")
-    )
+    return (kind := classify(error).kind) is FailureKind.NOBODY_LISTENS or (is_local and kind is FailureKind.NO_SECRET)
 
 
 def _request(session: Session) -> bool:

@@ -26,6 +26,7 @@ from starling._deploy.companion import Companion
 from starling._deploy.devices import Devices, device_arguments
 from starling._deploy.program import LOCAL_DIRECTORY, Program
 from starling._distributed.utils import Status
+from starling._protocol.failure_kinds import FailureKind, classify
 from starling._servers import options as server_options
 from starling._servers import worker_plugins
 from starling._servers.node import SCHEDULER_CLOSING, Node, logger
@@ -284,4 +285,4 @@ def _host_towards(target: str) -> str:
 
 def _is_transient(error: errors.ClusterLost, has_port_range: bool) -> bool:
     """True if the scheduler may not have started yet, or another worker has taken the port first."""
-    return has_port_range if "in use" in str(error) else not connecting.is_refusal(error)
+    return has_port_range if classify(error).kind is FailureKind.PORT_IN_USE else not connecting.is_refusal(error)

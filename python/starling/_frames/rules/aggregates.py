@@ -19,7 +19,13 @@ from starling._frames.aggregate_functions import (
 )
 from starling._frames.categories import merge_key_categories
 from starling._frames.column import Column, Value, cast, require_column, try_translate
-from starling._frames.decline import UnsupportedColumn, require, unsupported_layout
+from starling._frames.decline import (
+    Code,
+    Reason,
+    UnsupportedColumn,
+    require,
+    unsupported_layout,
+)
 from starling._frames.dtypes import INT64, Dtype, Kind, labels_of
 from starling._frames.expressions import Expr, as_list, is_expr, operation_of, options_of
 from starling._frames.frame import Frame, SortKey
@@ -58,7 +64,10 @@ def _group_by(translate: Translator, expr: Expr) -> Frame:
     require(is_supported and options.get("ddof", 1) in (0, 1), "a grouping with these arguments")
     is_shuffled = may_shuffle(translate, expr, frame)
     keys = merge_key_categories(translate, expr, frame, group_keys(translate, expr, frame), is_shuffled)
-    require(options["observed"] or all(key.kind is not Kind.CATEGORY for key in keys), "observed=False")
+    require(
+        options["observed"] or all(key.kind is not Kind.CATEGORY for key in keys),
+        Reason("observed=False", Code.UNOBSERVED_GROUPS),
+    )
     # The labels of the rows become their last column, for `idxmin` and `idxmax`.
     labels = frame.index[0] if len(frame.index) == 1 else UnsupportedColumn("labels with several levels")
     rows = with_group_keys(translate, replace(frame, columns=(*frame.columns, labels)), keys)
@@ -69,7 +78,11 @@ def _group_by(translate: Translator, expr: Expr) -> Frame:
     groups = group_rows(translate, expr, rows, layout, values, options["dropna"] is not False)
     order = (*([groups.partition] if groups.partition and not options.get("sort") else []), *groups.index)
     if options.get("sort") is False:
-        order = (UnsupportedColumn("the order of groups with sort=False", has_no_fallback=True),)
+        order = (
+            UnsupportedColumn(
+                Reason("the order of groups with sort=False", Code.UNSORTED_GROUPS), has_no_fallback=True
+            ),
+        )
     elif not has_sortable_keys(expr):
         order = (unsupported_layout("the order of groups whose keys are objects in Dask's meta"),)
     groups = replace(groups, order=tuple(map(SortKey, order)))
@@ -117,12 +130,15 @@ def _aggregations(expr: Expr, columns: dict[Any, Value]) -> list[tuple[Any, Valu
 
 
 def _group_value(name: Any, scope: Scope, rows: Frame, column: Column) -> Column:
-    require(type(name) is str, "an aggregation by a function")
+    require(type(name) is str, Reason("an aggregation by a function", Code.AGGREGATION_BY_FUNCTION))
     if name in ("first", "last"):
-        require(scope is Scope.PARTIAL_GROUPS, f"{name} beside a median")
+        require(scope is Scope.PARTIAL_GROUPS, Reason(f"{name} beside a median", Code.BESIDE_MEDIAN))
         return first_or_last(name, rows, column)
     if name in ("idxmin", "idxmax"):
-        require(rows.npartitions == 1, f"{name} by group of several partitions, of which Dask uses only the first")
+        require(
+            rows.npartitions == 1,
+            Reason(f"{name} by group of several partitions, of which Dask uses only the first", Code.EXTREME_BY_GROUP),
+        )
         return label_of_extreme(name, rows, require_column(rows.columns[-1]), column)
     return aggregate(name, scope, column)
 
@@ -131,7 +147,7 @@ def _check_width_of_sums(translate: Translator, groups: Frame, number: int, dtyp
     """pandas widens narrow integers only if a sum needs it. This assumes that one does, and registers a query that
     checks the assumption."""
     sums, sums_id = require_column(groups.columns[number]), f"column {number} of {groups.origin}"
-    if sums_id in translate.fully_matched:
+    if sums_id in translate.findings.fully_matched:
         sums = cast(sums, dtype)
     else:
         check, limits = translate.ctes.new_name("gaps"), np.iinfo(getattr(dtype, "numpy_dtype", dtype))

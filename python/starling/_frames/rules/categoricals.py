@@ -23,7 +23,7 @@ from starling._frames.categories import (
 )
 from starling._frames.column import Column, Value, cast_to, dtype_in_pandas, literal, require_column, try_translate
 from starling._frames.convert import Shape, to_pandas
-from starling._frames.decline import Decline, require
+from starling._frames.decline import UNKNOWN_CATEGORIES, Decline, require
 from starling._frames.dtypes import Dtype, Kind, dtypes_of, has_unknown_categories, kind_of, labels_of, same_dtype
 from starling._frames.expressions import Expr, options_of
 from starling._frames.frame import Frame
@@ -93,7 +93,7 @@ def _as_unknown_categorical(translate: Translator, expr: Expr) -> Frame:
 def _find_categories(translate: Translator, key: str, rows: Frame, target: Any, column: Column) -> Value:
     """The categories of each partition are its distinct values, which a query finds."""
     is_ordered = getattr(target, "ordered", False)
-    require(column.kind in _KINDS.values() and column.has_fixed_dtype and not is_ordered, "unknown categories")
+    require(column.kind in _KINDS.values() and column.has_fixed_dtype and not is_ordered, UNKNOWN_CATEGORIES)
     if not translate.is_optimized:
         # It moves filters before the conversion, and fuses files.
         return NEEDS_OPTIMIZER
@@ -105,9 +105,9 @@ def _find_categories(translate: Translator, key: str, rows: Frame, target: Any, 
     pairs = f"{partition.sql} AS part, {column.sql} AS category"
     select = f"SELECT DISTINCT {pairs} {rows.from_clause()} LIMIT {pairs_max + 1}"
     has_tasks = any(isinstance(translate.tables.get(it), TaskTable) for it in require_cheap_query(translate, select))
-    require(rows.npartitions <= PARTITIONS_MAX or not has_tasks, "unknown categories")
+    require(rows.npartitions <= PARTITIONS_MAX or not has_tasks, UNKNOWN_CATEGORIES)
     # The rows may depend on the assumptions that have failed.
-    key += f", after {len(translate.fully_matched)} checks"
+    key += f", after {len(translate.findings.fully_matched)} checks"
     categories = assume_categories(translate, key, False, has_strings=column.kind is Kind.STRING)
     if categories.partitions:
         translate.category_checks[marker], codes = CategoryQuery(key), _encode(categories.dtype, column).sql
@@ -143,7 +143,7 @@ def _encode(dtype: Dtype, column: Column) -> Column:
     """The codes. A value that is not a category becomes missing."""
     if same_dtype(column.dtype, dtype):
         return column
-    require(kind_of(dtype), "unknown categories")
+    require(kind_of(dtype), UNKNOWN_CATEGORIES)
     is_supported = column.kind is not None and column.kind is _KINDS.get(dtype.categories.inferred_type)
     require(is_supported and column.has_fixed_dtype, f"these categories for {column.dtype}")
     require(len(dtype.categories) <= CASES_MAX, f"a conversion to more than {CASES_MAX} categories")

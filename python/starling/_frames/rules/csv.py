@@ -4,7 +4,6 @@ columns to the engine. Queries that need no order, labels or partitions may have
 from __future__ import annotations
 
 import functools
-import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
@@ -17,7 +16,14 @@ from starling._frames.categories import TableCategories
 from starling._frames.column import Value
 from starling._frames.convert import Field, frame_to_arrow
 from starling._frames.csv_tasks import block_reader
-from starling._frames.decline import Decline, UnsupportedColumn, require
+from starling._frames.decline import (
+    Code,
+    Decline,
+    Reason,
+    UnsupportedColumn,
+    require,
+    unsupported_dtype,
+)
 from starling._frames.dtypes import dtypes_of, labels_of
 from starling._frames.expressions import Expr
 from starling._frames.frame import Frame
@@ -38,25 +44,33 @@ class ObjectStrings(UnsupportedColumn):
 class CsvTable(TaskTable):
     expr: Expr
 
+    def dask_call(self, block: int) -> tuple[Any, ...]:
+        """The function and the arguments of Dask's own task for a block."""
+        read = require_csv(self.expr)
+        return functools.partial(read.function, columns=None), *read.blocks[block].arguments
+
 
 @rule("FromMapProjectable")
 def _read(translate: Translator, expr: Expr) -> Frame:
     read = require_csv(expr)
     # A plan may run in the background, or twice.
     functions = [name for name, value in read.options.items() if callable(value) and name != "dtype"]
-    require(not functions and not read.options.get("converters"), "read_csv with functions as options")
+    require(
+        not functions and not read.options.get("converters"),
+        Reason("read_csv with functions as options", Code.CSV_FUNCTIONS),
+    )
     pairs = zip(labels_of(expr._meta), dtypes_of(expr._meta), strict=True)
     objects = {label for label, dtype in pairs if is_object_dtype(dtype)}
     fields = [_as_in_blocks(field, read) for field in translate.fields_of(expr._meta)]
     categories = TableCategories(translate, expr)
     fields = categories.resolve_fields(fields, len(read.blocks))
-    calls, failed_call = functools.partial(_calls, read, expr._name), functools.partial(_failed_call, read, expr._name)
+    calls = functools.partial(_calls, read, expr._name)
     description = f"{len(read.blocks)} block{'s' * (len(read.blocks) > 1)} of CSV, which tasks parse"
-    frame = translate.scan_fields(expr, CsvTable(fields, calls, description, expr, failed_call=failed_call))
+    frame = translate.scan_fields(expr, CsvTable(fields, calls, description, expr))
     add_shortcut(translate, read, frame, labels_of(expr._meta))
     frame = categories.mark(frame, fields, range(len(read.blocks) + 1))
     columns = (
-        ObjectStrings("the dtype object", has_no_fallback=True, converted=value) if label in objects else value
+        ObjectStrings(unsupported_dtype("object"), has_no_fallback=True, converted=value) if label in objects else value
         for label, value in zip(labels_of(expr._meta), frame.columns, strict=True)
     )
     return replace(frame, columns=tuple(columns))
@@ -87,11 +101,6 @@ def _calls(read: CsvRead, name: str, fields: list[Field]) -> list[tuple[Any, ...
     convert = categories_to_arrow if has_provisional_fields(fields) else None
     function = functools.partial(block_to_arrow, block_reader(read, columns), convert, columns, strings, fields, name)
     return [(function, number, *block.arguments) for number, block in enumerate(read.blocks)]
-
-
-def _failed_call(read: CsvRead, name: str, message: str) -> tuple[Any, ...] | None:
-    match = re.search(rf"cannot read block (\d+) of {re.escape(name)}", message)
-    return match and (functools.partial(read.function, columns=None), *read.blocks[int(match[1])].arguments)
 
 
 @PortableFunction

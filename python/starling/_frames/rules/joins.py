@@ -9,7 +9,13 @@ from typing import Any, Final
 
 from starling._frames import pandas_quirks
 from starling._frames.column import Column, Value, cast, cast_to, require_column, require_key, try_translate
-from starling._frames.decline import UnsupportedColumn, require, unsupported_layout
+from starling._frames.decline import (
+    Code,
+    Reason,
+    UnsupportedColumn,
+    require,
+    unsupported_layout,
+)
 from starling._frames.dtypes import FLOAT64, INT64, Kind, can_hold_missing, labels_of, same_dtype
 from starling._frames.expressions import Expr, as_list, divisions_of, is_expr, ndim_of, operation_of, walk
 from starling._frames.frame import Frame, Shuffle, SortKey
@@ -33,14 +39,17 @@ class _JoinSide:
         self.labels = labels_of(expr._meta)
         self.on = [] if on_index else as_list(on)
         keys = frame.index if on_index else [lookup(self.frame, expr._meta, label) for label in self.on]
-        require(keys and all(label in self.labels for label in self.on), "a merge on these levels of the index")
+        require(
+            keys and all(label in self.labels for label in self.on),
+            Reason("a merge on these levels of the index", Code.MERGE_ON_INDEX),
+        )
         require(len(set(self.on)) == len(self.on), "a merge that names a key twice")
         self.keys = [require_key(key) for key in keys]
 
     def allow_unmatched(self, translate: Translator, side_id: str, join: str) -> None:
         """Makes this side's columns nullable. pandas upcasts integers to float if any row is unmatched. This assumes
         that one is, and registers a query that checks the assumption."""
-        if side_id in translate.fully_matched:
+        if side_id in translate.findings.fully_matched:
             return
         check = translate.ctes.new_name("gaps")
         translate.unmatched_checks[check] = side_id, f"SELECT 1 AS one {join} WHERE {self.matched.sql} IS NULL LIMIT 1"
@@ -59,7 +68,7 @@ class _JoinSide:
 
 @rule("Merge")
 def _merge(translate: Translator, expr: Expr) -> Frame:
-    require(not expr.indicator, "a merge with indicator")
+    require(not expr.indicator, Reason("a merge with indicator", Code.MERGE_INDICATOR))
     require(expr.how in _JOINS, f"a merge with how={expr.how!r}")
     if expr.how != "inner" or not pandas_quirks.REORDERS_INNER_JOINS:
         translate.require_unchanged(f"{expr.how} join")
@@ -101,20 +110,28 @@ def _filled_keys(how: str, left: _JoinSide, right: _JoinSide, keys: list[Value])
 
 def _require_supported_index_join(expr: Expr, left: _JoinSide, right: _JoinSide) -> None:
     """Declines all index joins except those whose rows keep the index and keys of the left side."""
-    require(expr.right_index and expr.how in ("inner", "left"), "this merge on an index")
-    require(all(same_dtype(a.dtype, b.dtype) for a, b in zip(left.keys, right.keys, strict=True)), "keys of two dtypes")
-    require(not (set(left.on) & set(right.labels)), "a merge on an index with the key in both frames")
+    require(expr.right_index and expr.how in ("inner", "left"), Reason("this merge on an index", Code.MERGE_ON_INDEX))
+    require(
+        all(same_dtype(a.dtype, b.dtype) for a, b in zip(left.keys, right.keys, strict=True)),
+        Reason("keys of two dtypes", Code.KEY_DTYPES),
+    )
+    require(
+        not (set(left.on) & set(right.labels)),
+        Reason("a merge on an index with the key in both frames", Code.MERGE_ON_INDEX),
+    )
     if expr.left_index:
         require(expr.left._meta.index.names == expr.right._meta.index.names, "a merge of indexes with other names")
         divisions = divisions_of(expr)
-        require(divisions is not None and divisions[0] is None, "a merge of sorted indexes")
+        require(
+            divisions is not None and divisions[0] is None, Reason("a merge of sorted indexes", Code.MERGE_ON_INDEX)
+        )
 
 
 def _comparable_keys(left: Column, right: Column) -> tuple[Column, Column]:
     is_compatible = same_dtype(left.dtype, right.dtype) or {left.kind, right.kind} in ({Kind.INTEGER}, {Kind.STRING})
     if {str(left.dtype), str(right.dtype)} == {"int64", "float64"}:
         left, right, is_compatible = cast(left, FLOAT64), cast(right, FLOAT64), True
-    require(is_compatible, f"a merge of {left.dtype} with {right.dtype}")
+    require(is_compatible, Reason(f"a merge of {left.dtype} with {right.dtype}", Code.KEY_DTYPES))
     return left, right
 
 
@@ -174,7 +191,7 @@ def _order_of_merge(how: str, left: _JoinSide, right: _JoinSide) -> tuple[SortKe
     if how in ("leftsemi", "right"):
         return left.frame.order if how == "leftsemi" else (*right.frame.order, *left.frame.order)
     if how == "inner" and pandas_quirks.REORDERS_INNER_JOINS:
-        return (SortKey(unsupported_layout("the order of an inner join before pandas 3.1")),)
+        return (SortKey(unsupported_layout(Reason("the order of an inner join before pandas 3.1", Code.OLD_PANDAS))),)
     keys = zip(left.keys, right.keys, strict=True) if how == "outer" else ()
     # pandas sorts timestamps and categories as integers, where missing values are the smallest.
     by_keys = [SortKey(_merged_key(how, a, b), nulls_first=a.kind in (Kind.TIMESTAMP, Kind.CATEGORY)) for a, b in keys]

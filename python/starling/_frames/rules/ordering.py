@@ -8,7 +8,14 @@ from typing import Any
 from starling._dask_compat.expressions import Elemwise
 from starling._frames import pandas_quirks
 from starling._frames.column import require_column
-from starling._frames.decline import Decline, UnsupportedColumn, require, unsupported_layout
+from starling._frames.decline import (
+    Code,
+    Decline,
+    Reason,
+    UnsupportedColumn,
+    require,
+    unsupported_layout,
+)
 from starling._frames.dtypes import NUMBERS, Kind, is_narrow_integer, labels_of
 from starling._frames.expressions import Expr, as_list, operation_of, options_of, walk
 from starling._frames.frame import Frame, Shuffle, SortKey
@@ -32,7 +39,7 @@ def _check_tie_order(translate: Translator, expr: Expr, frame: Frame, keys: list
     if all(getattr(item.value, "sql", None) == key.sql for item in frame.order):
         return keys
     if frame.npartitions == 1 or (operation_of(expr) == "SetIndex" and expr.operand("npartitions") == 1):
-        return [SortKey(unsupported_layout("the order of ties in a sort of one partition"))]
+        return [SortKey(unsupported_layout(Reason("the order of ties in a sort of one partition", Code.TIES)))]
     return [SortKey(unsupported)] if (unsupported := translate.unknown_layout(expr.frame)) else keys
 
 
@@ -59,7 +66,10 @@ def _sort_keys(expr: Expr, frame: Frame, by: Any, ascending: Any, nulls_first: b
 @rule("SortValues")
 def _sort_values(translate: Translator, expr: Expr) -> Frame:
     options = options_of(expr)
-    require(not any(options[name] for name in ("sort_function", "sort_function_kwargs", "options")), "a custom sort")
+    require(
+        not any(options[name] for name in ("sort_function", "sort_function_kwargs", "options")),
+        Reason("a custom sort", Code.CUSTOM_SORT),
+    )
     frame = translate.select(translate.input(expr.frame))
     keys = _sort_keys(expr, frame, expr.by, expr.ascending, expr.na_position == "first")
     frame = _sort_partitions(translate, expr, frame, keys)
@@ -121,7 +131,7 @@ def _first_rows(translate: Translator, expr: Expr) -> Frame:
 @rule("NLargest", "NSmallest")
 def _extreme_rows(translate: Translator, expr: Expr) -> Frame:
     if pandas_quirks.RANKS_BY_QUICKSORT:
-        raise Decline(unsupported_layout("the ties of nlargest and nsmallest before pandas 3"))
+        raise Decline(unsupported_layout(Reason("the ties of nlargest and nsmallest before pandas 3", Code.TIES)))
     translate.require_unchanged("ties of nlargest")
     frame = translate.select(translate.input(expr.frame))
     keys = _sort_keys(expr, frame, expr.operand("_columns"), operation_of(expr) == "NSmallest")

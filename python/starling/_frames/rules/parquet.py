@@ -17,7 +17,12 @@ from starling._dask_compat.frames import ArrowDatasetEngine, parquet_dataset, pa
 from starling._frames import failures, operators, sql
 from starling._frames.column import Column, Value, cast_to, literal, require_column, table_column, try_translate
 from starling._frames.convert import ROW_BITS
-from starling._frames.decline import Decline, UnsupportedColumn, require
+from starling._frames.decline import (
+    UNKNOWN_CATEGORIES,
+    Decline,
+    UnsupportedColumn,
+    require,
+)
 from starling._frames.dtypes import (
     FLOAT64,
     INT64,
@@ -37,7 +42,7 @@ from starling._frames.footers import NAT, read_footers
 from starling._frames.frame import Frame
 from starling._frames.partitioning import range_number
 from starling._frames.rules.parquet_tasks import scan_arrow_files, scan_by_tasks
-from starling._frames.translator import FileTable, Translator, rule
+from starling._frames.translator import READER_PREFIX, FileTable, Translator, rule
 from starling._sql.arrow_exchange import FILE_NUMBER_COLUMN, NumberedFiles
 
 _FILTERS: Final = {"==": "eq", "=": "eq", "!=": "ne", "<": "lt", "<=": "le", ">": "gt", ">=": "ge"}
@@ -63,7 +68,7 @@ class _Dataset:
     def column(self, name: Any, dtype: Dtype) -> Value:
         require(isinstance(name, str), "a column whose name is not a string")
         # Only Dask's reader tells the categories of each file.
-        require(not has_unknown_categories(dtype), "unknown categories")
+        require(not has_unknown_categories(dtype), UNKNOWN_CATEGORIES)
         has_nulls = {value for value in (True, False, None) if (name, value) in self.footers.has_nulls}
         column = require_column(table_column(sql.identifier(name), dtype, has_nulls != {False}))
         if name in self.info.partition_names:
@@ -164,7 +169,7 @@ def _scan(translate: Translator, origin: Expr, expr: Expr, buckets: Sequence[Seq
     if options["filters"]:
         translate.require_unchanged("Parquet filters")
     is_plain = set(options["kwargs"] or ()) <= {"dtype_backend"} and options["_partitions"] is None
-    nulls, fallback = None, f"reader of {origin._name}"
+    nulls, fallback = None, READER_PREFIX + origin._name
     if is_plain and type(parquet_dataset(expr).filesystem) is LocalFileSystem:
         with contextlib.suppress(Decline):
             dataset = _Dataset(translate, expr)

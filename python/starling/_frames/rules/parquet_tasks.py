@@ -30,7 +30,13 @@ from starling._frames.by_value import pickled_by_value
 from starling._frames.categories import TableCategories
 from starling._frames.column import Column, Value, table_column
 from starling._frames.convert import ROW_BITS, Field, schema_of, to_arrow
-from starling._frames.decline import Decline, UnsupportedColumn, require, unsupported_layout
+from starling._frames.decline import (
+    Decline,
+    UnsupportedColumn,
+    no_rule,
+    require,
+    unsupported_layout,
+)
 from starling._frames.dtypes import FLOAT64, INT64, Kind, arrow_type, can_hold_missing, kind_of, normalize_type
 from starling._frames.expressions import Expr, operation_of
 from starling._frames.footers import NAT, sample_nulls
@@ -89,7 +95,7 @@ def _read_fused_by_arrow(translate: Translator, expr: Expr) -> Frame:
 
 def scan_arrow_files(translate: Translator, origin: Expr, read: Expr, buckets: Sequence[Sequence[int]]) -> Frame:
     """Scans a `read_parquet` that has a file system of pyarrow."""
-    require(operation_of(read) == "ReadParquetPyarrowFS", operation_of(read))
+    require(operation_of(read) == "ReadParquetPyarrowFS", no_rule(operation_of(read)))
     translate.require_unchanged("ReadParquetPyarrowFS")
     if translate.may_move_filter_before(read):
         # pyarrow then applies it, and treats missing values in its own way.

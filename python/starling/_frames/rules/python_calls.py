@@ -17,7 +17,13 @@ from dask.utils import M
 from starling._dask_compat.expressions import Elemwise, blockwise_call
 from starling._frames import accessors, step_tasks
 from starling._frames.column import Column, Value, example_series, require_column
-from starling._frames.decline import Decline, UnsupportedColumn, require
+from starling._frames.decline import (
+    Decline,
+    UnsupportedColumn,
+    no_rule,
+    require,
+    unsupported_dtype,
+)
 from starling._frames.dtypes import NUMBERS, Dtype, Kind, can_hold_missing, dtypes_of, kind_of, labels_of, same_dtype
 from starling._frames.expressions import Expr, delayed_value, is_expr, ndim_of, operation_of, walk
 from starling._frames.frame import Frame
@@ -117,7 +123,7 @@ def _with_steps(
         except Decline:
             return value
 
-    values = columns or [reason or UnsupportedColumn(operation_of(expr))] * len(labels_of(expr._meta))
+    values = columns or [reason or UnsupportedColumn(no_rule(operation_of(expr)))] * len(labels_of(expr._meta))
     return replace(frames[0], columns=tuple(complete(*item) for item in enumerate(values)))
 
 
@@ -146,40 +152,42 @@ def row_reduction(expr: Expr) -> tuple[str, dict[str, Any]]:
     """The method and its arguments, if this `MapPartitions` is a reduction along `axis=1`."""
     name, kwargs = getattr(expr.func, "method", ""), dict(expr.operand("kwargs") or {})
     is_reduction = name in _ROW_REDUCTIONS and expr.func is getattr(M, name) and kwargs.get("axis") == 1
-    require(is_reduction and len(expr.args) == 1 and ndim_of(expr.frame) == 2 and expr.ndim == 1, "MapPartitions")
+    require(
+        is_reduction and len(expr.args) == 1 and ndim_of(expr.frame) == 2 and expr.ndim == 1, no_rule("MapPartitions")
+    )
     return name, kwargs
 
 
 def _call_of(expr: Expr) -> _Call:
     """What Dask's task calls."""
     operation = operation_of(expr)
-    require(ndim_of(expr) and isinstance(expr._meta, (pd.Series, pd.DataFrame)), operation)
+    require(ndim_of(expr) and isinstance(expr._meta, (pd.Series, pd.DataFrame)), no_rule(operation))
     if operation == "Apply":
         function, args, kwargs = M.apply, [expr.frame, expr.function, *expr.operand("args")], expr.operand("kwargs")
-        require(callable(expr.function) and expr.ndim == 1 and kwargs.get("by_row", True), operation)
+        require(callable(expr.function) and expr.ndim == 1 and kwargs.get("by_row", True), no_rule(operation))
     elif operation == "MapPartitions":
         function, args, kwargs = expr.func, [expr.frame], row_reduction(expr)[1]
     elif operation == "UFuncElemwise":
         function, args, kwargs = expr.func, expr.args, expr.operand("kwargs") or {}
-        require(isinstance(function, np.ufunc) and getattr(np, function.__name__, None) is function, operation)
+        require(isinstance(function, np.ufunc) and getattr(np, function.__name__, None) is function, no_rule(operation))
     else:
         function, args, kwargs = blockwise_call(expr)
     args = [delayed_value(item) if operation_of(item) == "_DelayedExpr" else item for item in args]
     slots = [i for i, item in enumerate(args) if is_expr(item)]
     inputs, constants = [args[i] for i in slots], [None if is_expr(item) else item for item in args]
-    require(inputs and all(ndim_of(item) and _has_rows_of(item, expr) for item in inputs), operation)
-    require(len(inputs) == 1 or operation not in _BY_VALUE, operation)
+    require(inputs and all(ndim_of(item) and _has_rows_of(item, expr) for item in inputs), no_rule(operation))
+    require(len(inputs) == 1 or operation not in _BY_VALUE, no_rule(operation))
     arguments = [*constants, *kwargs.values()]
     if operation in _ACCESSORS:
         arguments = _accessor_arguments(expr)
     has_function = operation == "Apply" or (operation != "AsType" and any(map(_may_run_user_code, arguments)))
     # A function in `where` or `case_when` gets whole partitions, with their labels.
-    require(not has_function or operation in ("Apply", "Map", *_ACCESSORS), operation)
-    require(not any(_may_refer_to_rows(expr, item) for item in arguments), operation)
+    require(not has_function or operation in ("Apply", "Map", *_ACCESSORS), no_rule(operation))
+    require(not any(_may_refer_to_rows(expr, item) for item in arguments), no_rule(operation))
     if operation == "Replace" and expr.operand("value") is expr._defaults["value"]:
         # Otherwise pandas 2 takes the value of the previous row.
-        require(dict in (type(expr.operand("to_replace")), type(expr.operand("regex"))), operation)
-    require(not any(map(dask.is_dask_collection, arguments)) and not any(map(is_expr, arguments)), operation)
+        require(dict in (type(expr.operand("to_replace")), type(expr.operand("regex"))), no_rule(operation))
+    require(not any(map(dask.is_dask_collection, arguments)) and not any(map(is_expr, arguments)), no_rule(operation))
     evaluation = Evaluation.DISTINCT_VALUES if operation in _BY_VALUE else Evaluation.ALL_ROWS
     function = partial(step_tasks.call_with_operands, function, constants, dict(kwargs), slots)
     return _Call(function, inputs, Evaluation.USER_FUNCTION if has_function else evaluation)
@@ -269,7 +277,7 @@ class _StepBuilder:
         else:
             example, has_fixed_dtype = self._meta(position), False
             # A column of objects is usually the end of the native part, and the function must not run twice.
-            require(kind_of(example.dtype) in RESULT_KINDS, f"the dtype {example.dtype}")
+            require(kind_of(example.dtype) in RESULT_KINDS, unsupported_dtype(example.dtype))
         makes_text = self._operation == "AsType" and kind_of(example.dtype) not in (*NUMBERS, Kind.TIMESTAMP)
         if makes_text or evaluation is Evaluation.USER_FUNCTION:
             require(not self._may_be_integers(operands), "floats that may be integers in some partitions")
@@ -314,7 +322,7 @@ class _StepBuilder:
         others = [try_on_examples(function, variant) for variant in variants]
         if self._operation == "Map" and others[1:] and others[1] is not None:
             # A value without a key would show that only after the stage has run.
-            require(kind_of(others[1].dtype) in RESULT_KINDS, f"the dtype {others[1].dtype}")
+            require(kind_of(others[1].dtype) in RESULT_KINDS, unsupported_dtype(others[1].dtype))
         if self._operation == "ToDatetime" and result.isna().all(axis=None):
             result = self._meta(position)
         has_fixed_dtype = self._operation in _FIXED_DTYPE and all(_has_same_dtypes(item, result) for item in others)
@@ -326,7 +334,7 @@ class _StepBuilder:
             if not isinstance(operand, Column) or (len(example) and same_dtype(operand.dtype, example.dtype)):
                 return example
         column = require_column(operand)
-        require(column.kind in (*RESULT_KINDS, Kind.CATEGORY), f"the dtype {column.dtype}")
+        require(column.kind in (*RESULT_KINDS, Kind.CATEGORY), unsupported_dtype(column.dtype))
         return (
             pd.Series([_TEXT_EXAMPLE], dtype=column.dtype)
             if column.kind is Kind.STRING
@@ -367,4 +375,4 @@ def _has_same_dtypes(result: Any, expected: Any) -> bool:
     *("CaseWhen", "CombineFirst", "VarColumns"),
 )
 def _without_sql(translate: Translator, expr: Expr) -> Frame:
-    raise Decline(operation_of(expr))
+    raise Decline(no_rule(operation_of(expr)))

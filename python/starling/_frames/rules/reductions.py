@@ -17,7 +17,7 @@ from starling._frames.aggregate_functions import (
     label_of_extreme,
 )
 from starling._frames.column import Column, cast, require_column
-from starling._frames.decline import require
+from starling._frames.decline import Code, Reason, require
 from starling._frames.dtypes import INT64, Kind, is_numpy, kind_of
 from starling._frames.expressions import Expr, operation_of, options_of
 from starling._frames.frame import Frame, SortKey
@@ -73,7 +73,9 @@ def _transpose(translate: Translator, expr: Expr, row: Frame) -> Frame:
     """The reduction of a frame as a series, for further steps."""
     labels, columns = reduced_labels(expr), [require_column(value) for value in row.columns]
     is_supported = kind_of(labels.dtype) is Kind.STRING and not labels.hasnans and len(labels) <= _LABELS_MAX
-    require(is_supported, "further steps on the reduction of a frame with these labels")
+    require(
+        is_supported, Reason("further steps on the reduction of a frame with these labels", Code.STEPS_AFTER_REDUCTION)
+    )
     dtype = np.result_type(*(column.dtype for column in columns))
     cases = " ".join(f"WHEN {number} THEN {cast(column, dtype).sql}" for number, column in enumerate(columns))
     may_be_null, may_be_nan = any(it.may_be_null for it in columns), any(it.may_be_nan for it in columns)

@@ -12,7 +12,13 @@ import pandas as pd
 
 from starling._frames.aggregate_functions import ROW_COUNT, Scope, aggregate, first_or_last
 from starling._frames.column import Column, Value, cast_to, literal, require_column, try_translate
-from starling._frames.decline import Decline, require, unsupported_layout
+from starling._frames.decline import (
+    Code,
+    Decline,
+    Reason,
+    require,
+    unsupported_layout,
+)
 from starling._frames.dtypes import INT64, Dtype, Kind, is_numpy, labels_of
 from starling._frames.expressions import Expr, divisions_of, operation_of, options_of
 from starling._frames.frame import Frame, SortKey
@@ -120,7 +126,10 @@ def _all_bins(expr: Expr, groups: Frame, bins: _Bins) -> str:
     source = expr.frame
     while operation_of(source) in ("Projection", "Assign", "Drop", "RenameFrame", "AsType", "Fillna", "ToFrame"):
         source = source.frame
-    require(operation_of(source) == "SetIndex", "resample with other steps between it and set_index")
+    require(
+        operation_of(source) == "SetIndex",
+        Reason("resample with other steps between it and set_index", Code.STEPS_BEFORE_RESAMPLE),
+    )
     require(source.operand("user_divisions") is None, "resample after set_index with divisions")
     number = require_column(groups.index[0]).sql
     return f"SELECT unnest(range(min({number}), max({number}) + 1)) AS bin {groups.from_clause()}"

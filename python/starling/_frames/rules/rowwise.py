@@ -23,7 +23,7 @@ from starling._frames.column import (
     require_column,
     try_translate,
 )
-from starling._frames.decline import require
+from starling._frames.decline import no_rule, require
 from starling._frames.dtypes import NUMBERS, Dtype, Kind, dtypes_of, labels_of, same_dtype
 from starling._frames.expressions import Expr, as_list, delayed_value, is_expr, ndim_of, operation_of, options_of
 from starling._frames.frame import Frame
@@ -95,7 +95,7 @@ def _by_column(translate: Translator, expr: Expr, function: Callable[[Any, Colum
     """For methods that take one argument for all columns, or a dict of them."""
     if type(argument) is not dict:
         return _elementwise(translate, expr, partial(function, argument), expr.frame)
-    require(expr.ndim == 2 and expr._meta.columns.nlevels == 1, f"{operation_of(expr)} with this dict")
+    require(expr.ndim == 2 and expr._meta.columns.nlevels == 1, no_rule(operation_of(expr), " with this dict"))
     frame = translate(expr.frame)
     columns = (
         try_translate(partial(function, argument[label]), value) if label in argument else value

@@ -31,7 +31,7 @@ def date_part(translate: Translator, expr: Expr, frame: Frame, times: Column) ->
     # Its tasks find the dtype without another query.
     require(not translate.python_steps.producer(frame, times), f"dt.{expr.attr} of times that may be missing")
     check, times_id = translate.ctes.new_name("gaps"), f"times of {expr.frame._name}"
-    if times_id in translate.fully_matched:
+    if times_id in translate.findings.fully_matched:
         translate.unmatched_checks[check] = times_id, "SELECT 1 AS one"
         if frame.partition:
             translate.float_parts[check] = expr, frame, times
@@ -49,7 +49,7 @@ def check_float_parts(translate: Translator, root: Expr, names: set[str], shows_
         if (filters := _later_filters(translate, expr, frame, root, shows_partitions)) is None:
             continue
         check_id = f"floats of {expr._name} in {root._name}"
-        if check_id in translate.fully_matched:
+        if check_id in translate.findings.fully_matched:
             raise Decline(unsupported_layout("parts of times that are floats only in the partitions with NaT"))
         # Floats in one partition suffice if Dask concatenates some of its rows or groups with those of the others.
         kept = f"count(CASE WHEN {' AND '.join(['TRUE', *filters])} THEN {times.sql} END) AS kept"

@@ -8,7 +8,12 @@ from starling._frames import pandas_quirks
 from starling._frames.aggregate_functions import ROW_COUNT
 from starling._frames.categories import counted_categories
 from starling._frames.column import Column, cast, dtype_in_pandas, require_column
-from starling._frames.decline import require, unsupported_layout
+from starling._frames.decline import (
+    Code,
+    Reason,
+    require,
+    unsupported_layout,
+)
 from starling._frames.dtypes import FLOAT64, INT64, Kind
 from starling._frames.expressions import Expr, options_of
 from starling._frames.frame import Frame, SortKey
@@ -54,7 +59,7 @@ def _order_of_counts(translate: Translator, expr: Expr, groups: Frame) -> tuple[
     if not expr.operand("sort"):
         return (*groups.order, SortKey(groups.index[0]))
     if pandas_quirks.RANKS_BY_QUICKSORT:
-        return (SortKey(unsupported_layout("the order of equal counts before pandas 3")),)
+        return (SortKey(unsupported_layout(Reason("the order of equal counts before pandas 3", Code.OLD_PANDAS))),)
     translate.require_unchanged("sorted value_counts")
     return (*groups.order, SortKey(groups.columns[0], expr.operand("ascending")), SortKey(groups.index[0]))
 

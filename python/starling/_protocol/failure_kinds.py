@@ -1,0 +1,40 @@
+"""Classifies the failures of which only a text arrives from a node, so that no other module matches on wording."""
+
+from __future__ import annotations
+
+import enum
+import re
+from typing import NamedTuple
+
+
+class FailureKind(enum.Enum):
+    """The value is the pattern of the message. The first match counts."""
+
+    SOURCE_CHANGED = "the program has already received a result of the earlier output"
+    SAVED_RESULT_LOST = "^a saved result can no longer be read"
+    OLD_WORKERS_LACK_FUNCTIONS = "the workers lack the functions of pandas"
+    OLD_WORKERS_CANNOT_WRITE_JOIN = "the workers cannot write a join|workers do not know the function dask_partition"
+    META_MISMATCH = "MetaMismatch"
+    PARQUET_REFUSED = "Parquet error"
+    MODULE_MISSING = r"(?:cannot read block (?P<block>\d+) of (?P<source>\S+): )?ModuleNotFoundError"
+    CSV_BLOCK_UNREADABLE = r"cannot read block (?P<block>\d+) of (?P<source>\S+):"
+    NOBODY_LISTENS = "^nobody listens"
+    NO_SECRET = "^no cluster secret was found"
+    PORT_IN_USE = "in use"
+    JOIN_REFUSED = "secret|ticket|exit code"
+    OTHER = ""
+
+
+class ClassifiedFailure(NamedTuple):
+    kind: FailureKind
+    source: str | None = None
+    """The name of the `read_csv` expression whose task has failed."""
+    block: int | None = None
+    """The number of that task's block."""
+
+
+def classify(error: BaseException) -> ClassifiedFailure:
+    """Also recognizes an exception of a task whose type and message are part of a query's error."""
+    kind, match = next((kind, match) for kind in FailureKind if (match := re.search(kind.value, str(error))))
+    fields = match.groupdict()
+    return ClassifiedFailure(kind, fields.get("source"), int(fields["block"]) if fields.get("block") else None)
