@@ -73,6 +73,9 @@ def difference_from_pandas(actual: Any, expected: Any, has_column_order: bool, h
     if TOLERANCES["float64"] == TOLERANCES["float32"]:
         # Dask's mean of `float32` is a double.
         actual, expected = _with_floats(actual, "float32"), _with_floats(expected, "float32")
+    if has_late_blanks and all(isinstance(it, CONTAINERS) and not len(it) for it in (actual, expected)):
+        # Dask's tasks raise. If no row can pass a filter, the engine reads none, and has the dtypes of the sample.
+        return None if _names(actual) == _names(expected) else f"{_names(actual)} instead of {_names(expected)}"
     if has_late_blanks:
         # Integers stay integers if a filter drops the rows with blanks before the engine looks at them.
         actual, expected = _with_floats(actual, "int64"), _with_floats(expected, "int64")

@@ -86,6 +86,14 @@ def test_a_fallback_translates_only_its_dependents_again(folder, monkeypatch):
     assert [expr._name for expr in translated].count(left._name) == 1
 
 
+def test_a_mask_by_astype_is_not_split_between_the_engine_and_tasks(folder):
+    rows = dd.read_parquet(folder).assign(one=1)
+    rows = rows[rows.key.astype(bool)]
+    with dask.config.set({"starling.native-min-size": 0}):
+        values, labels = dask.compute(rows.x, rows.index)
+    assert len(values) == len(labels) == (ROWS.key != 0).sum()
+
+
 def test_pending_partitions_go_to_the_engine(client, folder):
     def waiting(part):
         assert starling.Event("pending partitions").wait(60)

@@ -307,10 +307,14 @@ class _Planner:
         """Rejects fragments that share an input with Python tasks. That input would run twice, possibly with different
         results."""
         plan = self._plan
+        # Dask's optimizer drops the `astype` of a mask that only one filter uses, so its filters must stay together.
+        masks = (expr.predicate for expr in walk(plan.roots) if operation_of(expr) == "Filter")
+        cast_masks = {mask._name for mask in masks if operation_of(mask) == "AsType"}
         conflicts = [
             name
             for name, fragment in plan.fragments.items()
-            if any(expr._name in plan.reasons and not _is_repeatable(expr) for expr in walk([fragment.expr]))
+            for expr in walk([fragment.expr])
+            if expr._name in plan.reasons and (expr._name in cast_masks or not _is_repeatable(expr))
         ]
         self._rejected.update(dict.fromkeys(conflicts, Reason("Python computes the same input", Code.SHARED_INPUT)))
         return bool(conflicts)
