@@ -112,8 +112,8 @@ def _examine_engine() -> Finding:
 
 def _find_changed_expressions() -> list[str]:
     from starling._dask_compat.expressions_known import SIGNATURES
-    from starling._frames import self_checks
-    from starling._frames.probes import PROBES
+    from starling._frames.checks import self_checks
+    from starling._frames.checks.probes import PROBES
 
     with self_checks.assuming_wrappers():
         return list(filter(self_checks.find_change, sorted({*SIGNATURES, *PROBES})))

@@ -7,8 +7,10 @@ processes are still pickled under that name.
 
 from __future__ import annotations
 
+import functools
 import importlib
 import sys
+import types
 from typing import Final
 
 _MOVED: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
@@ -89,6 +91,14 @@ _MOVED: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
 }
 """Maps each old module name to the current module, and to the members pickled under the old name. Never remove a
 row."""
+_MOVED_WITH_DASK: Final = {"_dask_hooks.exchanges.layers": ("_shuffle.layers", ("_ExchangeLayer", "_annotate"))}
+"""The same for modules that import Dask. They are imported when a pickle needs them, and rename their own members."""
+
+
+def _load_member(name: str, members: tuple[str, ...], member: str) -> object:
+    if member not in members:
+        raise AttributeError(member)
+    return getattr(importlib.import_module(f"starling.{name}"), member)
 
 
 def install() -> None:
@@ -97,3 +107,6 @@ def install() -> None:
         module = sys.modules[f"starling.{pickled_name}"] = importlib.import_module(f"starling.{name}")
         for member in members:
             getattr(module, member).__module__ = f"starling.{pickled_name}"
+    for pickled_name, row in _MOVED_WITH_DASK.items():
+        module = sys.modules[f"starling.{pickled_name}"] = types.ModuleType(f"starling.{pickled_name}")
+        vars(module)["__getattr__"] = functools.partial(_load_member, *row)

@@ -33,15 +33,17 @@ from starling._core.durations import seconds
 from starling._core.event_loop import awaitable
 from starling._core.key_scope import PrivateKeyScope
 from starling._core.session import Session
-from starling._dask_hooks import dask_config, native_hooks
+from starling._dask_hooks import dask_config
 from starling._deploy import connecting
 from starling._deploy.companion import Companion, startup_hooks
 from starling._diagnostics import displays, stalls
 from starling._diagnostics.events import Subscriptions
 from starling._distributed.refused import no_attribute
+from starling._frames import hooks as frame_hooks
 from starling._protocol.call_format import StandIn
 from starling._server import running_nodes
 from starling._settings.config import user_settings
+from starling._shuffle import hooks as shuffle_hooks
 from starling._sql.parameters import Parameters
 from starling.cluster import Cluster
 from starling.datasets import Datasets as Datasets
@@ -491,8 +493,8 @@ class Client(
 
 
 open_clients.client_class = Client
-open_clients.listeners.append(dask_config.update_overrides)
-startup_hooks.append(native_hooks.prepare_engine)
+open_clients.listeners.extend((dask_config.update_overrides, frame_hooks.update, shuffle_hooks.update))
+startup_hooks.append(frame_hooks.prepare_engine)
 
 
 @functools.cache

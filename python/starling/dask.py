@@ -6,6 +6,7 @@ that graph.
 
 from __future__ import annotations
 
+import functools
 import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
@@ -21,17 +22,18 @@ from starling._core.lazy_exports import lazy_exports
 from starling._core.session import Task, has_token
 from starling._dask_compat import graphs
 from starling._dask_compat.graphs import Graph
-from starling._dask_hooks import native_hooks
 from starling._diagnostics import versions
+from starling._frames import hooks as frame_hooks
 from starling._graph import repetition
 from starling._graph.graph import Item, TaskGraph
 from starling._graph.graph import layer_of as _name_of
 from starling._graph.options import with_annotations
 from starling._graph.pickling import Runners
 from starling._graph.pipeline import submit_graph
-from starling._graph.stages import Staging, submit_in_stages
 from starling._graph.target import Target
 from starling._protocol import call_format, serialization
+from starling._shuffle.passes import SHUFFLE_PASSES
+from starling._shuffle.stages import Staging, submit_in_stages
 from starling.errors import ClusterLost, FutureCancelledError, StarlingError
 from starling.future import Future, futures_of
 from starling.local_cluster import LocalCluster
@@ -50,7 +52,7 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
 
     `optimize_graph` is accepted for compatibility with Dask, and ignored.
     """
-    if isinstance(dsk, native_hooks.Unoptimized):
+    if isinstance(dsk, frame_hooks.Unoptimized):
         return dsk.compute(client, sync, options)
     for _ in range(source_changes.RESTARTS_MAX):
         try:
@@ -95,7 +97,7 @@ def compute(
     if not isinstance(collections, (list, tuple, set, frozenset)):
         return compute(client, [collections], optimize_graph, traverse, **options)[0]
     values = [delayed(each) if traverse and isinstance(each, _TRAVERSED) else each for each in collections]
-    with native_hooks.rewritten(client, values, options, is_persisted=False) as values:
+    with frame_hooks.rewritten(client, values, options, is_persisted=False) as values:
         for position, _, futures in _submit_together(client, values, optimize_graph, options, finalize=True):
             (values[position],) = futures.values()
     return values
@@ -105,7 +107,7 @@ def persist(client: Client, collections: Any, optimize_graph: bool = True, **opt
     """Returns equivalent collections whose partitions are futures."""
     if not isinstance(collections, (list, tuple, set, frozenset)):
         return persist(client, [collections], optimize_graph, **options)[0]
-    with native_hooks.rewritten(client, list(collections), options, is_persisted=True) as values:
+    with frame_hooks.rewritten(client, list(collections), options, is_persisted=True) as values:
         for position, collection, futures in _submit_together(client, values, optimize_graph, options, finalize=False):
             values[position] = _rebuild(collection, futures)
     return values
@@ -203,7 +205,8 @@ def _submit(
 
         with paused_gc():
             tasks.resume_plan = ResumePlan(job, tasks, target)
-    futures = submit_in_stages(tasks, target, lambda stage: submit_graph(stage, target, _RUNNERS), expression, staging)
+    submit = functools.partial(submit_graph, target=target, runners=_RUNNERS, added=SHUFFLE_PASSES)
+    futures = submit_in_stages(tasks, target, submit, expression, staging)
     if tasks.resume_plan is not None:
         tasks.resume_plan.label_futures(futures)
     return futures

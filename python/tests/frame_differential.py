@@ -28,6 +28,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import dask
+import pandas as pd
 from dask.dataframe.dask_expr._shuffle import divisions_lru
 from frame_comparison import difference_from_pandas, misalignment, single_precision, strict_difference
 from frame_growth import excess_growth, recorded_statements
@@ -206,6 +207,10 @@ class Trial:
         has_values = [
             not self.against_pandas(it.full_result, line, expected) for it in seen if isinstance(it, Observed)
         ]
+        if has_values == [True, True]:
+            # Strings that were selected from mixed labels stay objects, unless Dask's optimizer selects them earlier.
+            results = [*(it.full_result for it in seen if isinstance(it, Observed)), expected]
+            return [isinstance(it, pd.Series) and it.index.dtype == object for it in results] == [True, False, True]
         return has_values == [True, False]
 
 

@@ -12,7 +12,7 @@ from unittest import mock
 from frame_templates import TEMPLATES
 
 from starling._frames.expressions import walk
-from starling._frames.sql import Statement
+from starling._frames.translate.sql import Statement
 
 DEPTHS = (4, 8)
 """At the greater depth, some translations that repeat their operand are declined for their length."""

@@ -27,11 +27,11 @@ from test_native_pickles import ReleasedUnpickler
 
 from starling import Client
 from starling._dask_compat import releases
-from starling._dask_compat.exchange import bundle_of, cuts_of
+from starling._dask_compat.exchange import bundle_of, writes_of
 from starling._dask_compat.graphs import lower
-from starling._dask_hooks import p2p
-from starling._dask_hooks.exchanges import grid
 from starling._protocol import call_format, serialization
+from starling._shuffle import p2p
+from starling._shuffle.arrays import grid
 
 pytestmark = pytest.mark.usefixtures("client")
 SEEDS = 25
@@ -46,12 +46,12 @@ def without_client() -> Iterator[None]:
 
 
 def count_exchanges(collection: Any) -> int:
-    return sum(cuts_of(node) is not None for node in collection.__dask_graph__().values())
+    return sum(writes_of(node) is not None for node in collection.__dask_graph__().values())
 
 
 def count_bundles(array: Any) -> int:
     """The number of joins that have several targets."""
-    return sum("-join-" in key[0] for key in array.dask)
+    return sum("-read-" in key[0] for key in array.dask)
 
 
 def blocks_of(collection: Any) -> Any:
@@ -257,7 +257,7 @@ def test_a_dependent_of_a_bundled_target_takes_only_that_target(client: Client, 
 @pytest.mark.parametrize("program", [lambda it: it.rechunk((-1, 8)), lambda it: it[:, PERMUTATION]])
 def test_pieces_are_pickled_out_of_band_and_always_alike(program: Callable[[Any], Any]) -> None:
     graph = dict(program(da.random.default_rng(0).random((4096, 36), chunks=(1024, 12))).dask)
-    cut = next(key for key in graph if "-cut-" in key[0])
+    cut = next(key for key in graph if "-write-" in key[0])
     first, second = ([call_format.pickle_result(it) for it in dask.get(graph, cut) if it is not None] for _ in range(2))
     assert all(len(head) < 300 for head, _ in first)
     assert [b"".join(it) for it in first] == [b"".join(it) for it in second]
@@ -289,7 +289,7 @@ def test_an_annotation_may_be_a_function_of_the_key() -> None:
     with dask.annotate(priority=lambda key: -key[1]):
         result = array.rechunk((-1, 1))
     priorities = lower(result.dask, []).annotations["priority"]
-    assert [priority for key, priority in priorities.items() if "-cut-" in key[0]] == [0, -1, -2, -3, -4, -5]
+    assert [priority for key, priority in priorities.items() if "-write-" in key[0]] == [0, -1, -2, -3, -4, -5]
 
 
 @PROGRAMS
@@ -309,7 +309,7 @@ def test_collections_compute_anywhere(client: Client, program: Callable[[], Any]
 def test_workers_of_protocol_10_can_run_the_tasks(program: Callable[[], Any], is_bundled: bool) -> None:
     collection = program()
     graph, keys = dict(collection.dask), list(flatten(collection.__dask_keys__()))
-    head, *buffers = serialization.dumps({key: it for key, it in graph.items() if not (cuts_of(it) or bundle_of(it))})
+    head, *buffers = serialization.dumps({key: it for key, it in graph.items() if not (writes_of(it) or bundle_of(it))})
     loaded = ReleasedUnpickler(io.BytesIO(head), buffers=buffers).load()
     assert repr(dask.get(graph | loaded, keys)) == repr(dask.get(graph, keys))
 
@@ -371,5 +371,5 @@ def test_the_groups_of_xarray_share_an_exchange(program: Callable[[Any], Any], i
         {"a": (("time", "x"), values), "b": (("x", "time"), values.T), "c": ("time", range(60))}, labels
     )
     result = compare(lambda: program(data).data)
-    assert any(key[0].startswith("groupby-cut-") for key in result.dask)
+    assert any(key[0].startswith("groupby-write-") for key in result.dask)
     assert not any(key[0].startswith("shuffle-split-") for key in result.dask)

@@ -208,8 +208,8 @@ def test_a_persisted_frame_is_replaced_although_its_shuffle_has_many_pieces(
 ) -> None:
     import dask.dataframe as dd
 
-    monkeypatch.setattr("starling._frames.exchange.planning._PIECES_PER_PARTITION_MAX", 1)
-    monkeypatch.setattr("starling._frames.exchange.planning.choose_width", lambda *_: 2)
+    monkeypatch.setattr("starling._shuffle.frames.planning._PIECES_PER_PARTITION_MAX", 1)
+    monkeypatch.setattr("starling._shuffle.frames.planning.choose_width", lambda *_: 2)
     meta = pd.DataFrame({"id": [0], "key": [0]})[:0]
     rows = dd.from_map(drawn_frame, range(SOURCES), folder=tmp_path, meta=meta).shuffle("key", npartitions=TARGETS)
     with dask.config.set({"starling.native": "off", "scheduler": cluster.client}):

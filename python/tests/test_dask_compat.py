@@ -27,7 +27,7 @@ import starling
 from starling import Client
 from starling._dask_compat import patching, releases
 from starling._dask_compat.patches import PATCHES
-from starling._dask_hooks import native_hooks
+from starling._frames import hooks as frame_hooks
 
 PACKAGE = Path(starling.__file__).parent
 OUTSIDE = [file for file in PACKAGE.rglob("*.py") if file.parent.name != "_dask_compat"]
@@ -119,7 +119,7 @@ def test_only_the_scheduler_of_the_same_call_decides_about_the_engine(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     caught: list[Any] = []
-    monkeypatch.setattr(native_hooks.Unoptimized, "compute", lambda self, *_: caught.append(self) or ["engine"])
+    monkeypatch.setattr(frame_hooks.Unoptimized, "compute", lambda self, *_: caught.append(self) or ["engine"])
     total = dd.from_pandas(pd.DataFrame({"a": [1, 2]}), 2).a.sum()
     with dask.config.set(scheduler=client):
         dask.base.get_scheduler(collections=[total])

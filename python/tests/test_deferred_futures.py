@@ -14,8 +14,8 @@ from waiting import TIMEOUT_SECONDS, until
 
 import starling
 from starling._core import deferral
-from starling._frames import deferred
 from starling._frames.compute import outcomes
+from starling._frames.run import deferred
 from starling.errors import ClusterLost, FutureCancelledError
 
 pytestmark = pytest.mark.full_program

@@ -7,7 +7,7 @@ import pandas as pd
 import pytest
 from pandas.testing import assert_frame_equal
 
-from starling._dask_hooks import p2p
+from starling._shuffle import p2p
 
 ROWS = pd.DataFrame({"key": [at * 7 % 20 for at in range(60)], "n": range(60)}, pd.RangeIndex(100, 160, name="row"))
 WAYS = pytest.mark.parametrize(("method", "setting"), [("disk", "tasks"), (None, "disk")])

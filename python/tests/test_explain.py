@@ -6,10 +6,10 @@ import pandas as pd
 import pytest
 
 import starling
-from starling._frames.costs import CostModel
-from starling._frames.planner import PlanRequest, make_plan
-from starling._frames.step_names import step_name
-from starling._frames.summary import summarize
+from starling._frames.explain.summary import summarize
+from starling._frames.plan.costs import CostModel
+from starling._frames.plan.planner import PlanRequest, make_plan
+from starling._frames.translate.step_names import step_name
 
 pytestmark = pytest.mark.full_program
 

@@ -20,10 +20,10 @@ from waiting import until
 
 from starling import Client, Event, fire_and_forget, futures_of, wait
 from starling._core.session import Session
-from starling._frames.exchange import planning
-from starling._frames.exchange.tasks import Shuffle, _agrees_with_dask
 from starling._frames.settings import find_outdated_package
-from starling._graph import stages
+from starling._shuffle import stages
+from starling._shuffle.frames import planning
+from starling._shuffle.frames.tasks import Shuffle, _agrees_with_dask
 from starling.errors import StarlingError
 
 pytestmark = pytest.mark.full_program
@@ -92,7 +92,7 @@ def rates():
 
 def by_dask(collection, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr("starling._frames.exchange.tasks.shuffle_tasks", lambda expr: None)
+        patch.setattr("starling._shuffle.frames.tasks._build_tasks", lambda expr: None)
         return collection.compute(scheduler="sync")
 
 
@@ -123,8 +123,8 @@ def test_programs_give_the_results_of_dask_and_run_each_function_once(program, m
     result = with_partition_numbers(PROGRAMS[program](table(log=tmp_path / "log")))
     actual = result.compute()
     assert sorted(map(int, (tmp_path / "log").read_text().split())) == list(range(SOURCES))
-    assert submitted["cut"] >= SOURCES
-    assert submitted["join"] or program in ("some partitions", "drop_duplicates")
+    assert submitted["write"] >= SOURCES
+    assert submitted["read"] or program in ("some partitions", "drop_duplicates")
     assert_frame_equal(actual, by_dask(result, monkeypatch))
 
 
@@ -136,7 +136,7 @@ def test_one_task_joins_both_sides_of_a_merge_and_consumes_them(client, submitte
 
 @needs_expressions
 def test_many_divisions_are_sent_once(monkeypatch):
-    monkeypatch.setattr("starling._frames.exchange.divisions._DIVISIONS_MIN", 4)
+    monkeypatch.setattr("starling._shuffle.frames.divisions._DIVISIONS_MIN", 4)
     for result in (
         table().sort_values("key", na_position="first"),
         table().set_index("key", divisions=[0, 9, 99, 4800]),
@@ -185,7 +185,7 @@ def test_persist_returns_at_once_and_gets_bundles_and_the_variables_of_the_call(
     Event("persist", client).set()
     assert total.result() == ROWS * SOURCES
     assert submitted["sample"]
-    assert submitted["join"]
+    assert submitted["read"]
 
 
 def test_persist_measures_only_sources_that_cannot_change(client, bundled, submitted, tmp_path):

@@ -25,12 +25,13 @@ from starling._graph.graph import TaskGraph
 from starling._graph.lookup import bind_inputs, look_up_futures
 from starling._graph.order import order_tasks
 from starling._graph.pickling import pickle_tasks
-from starling._graph.pipeline import PASSES, submit_graph
+from starling._graph.pipeline import all_passes, submit_graph
 from starling._graph.splitting import split_outputs
 from starling._graph.steps import Output, ReturnResults, ScatterData, StartActor, Step, SubmitCall
 from starling._graph.submitting import submit_steps
 from starling._graph.target import Target
 from starling._protocol.wire import Connection
+from starling._shuffle.passes import SHUFFLE_PASSES
 from starling.dask import _RUNNERS
 from starling.errors import RAISED
 
@@ -92,7 +93,7 @@ def register_task(target: Target, key: Any) -> Any:
 
 
 def steps_of(graph: TaskGraph, target: Target) -> list[Any]:
-    for run_pass in PASSES:
+    for run_pass in all_passes(SHUFFLE_PASSES):
         run_pass(graph, target)
     return list(pickle_tasks(graph, _RUNNERS))
 
@@ -283,7 +284,7 @@ def live_keys(session: Session) -> set[Any]:
 def test_only_the_futures_hold_tasks(target: Target) -> None:
     nodes = DataNode("large", bytes(20_000)), task("a", "future", "large"), task("b", "a")
     pending = register_task(target, "future")
-    futures = submit_graph(graph_of(*nodes, wanted=["b"]), target, _RUNNERS)
+    futures = submit_graph(graph_of(*nodes, wanted=["b"]), target, _RUNNERS, SHUFFLE_PASSES)
     del pending
     assert live_keys(target.session) == {"b", "data-large"}
     result = weakref.ref(futures.pop("b")._task)
@@ -294,7 +295,7 @@ def test_only_the_futures_hold_tasks(target: Target) -> None:
 def test_an_error_releases_the_tasks_that_were_submitted(target: Target) -> None:
     unpicklable = DaskTask("b", max, TaskRef("a"), (item for item in ()))
     with pytest.raises(TypeError) as raised:
-        submit_graph(graph_of(task("a"), unpicklable, wanted=["b"]), target, _RUNNERS)
+        submit_graph(graph_of(task("a"), unpicklable, wanted=["b"]), target, _RUNNERS, SHUFFLE_PASSES)
     assert (target.session.has_submitted, live_keys(target.session)) == (True, set())
     assert raised.tb is not None
 

@@ -13,7 +13,7 @@ from frame_comparison import difference_in_any_order as difference
 from pandas.testing import assert_frame_equal, assert_series_equal
 
 import starling
-from starling._frames import pandas_quirks
+from starling._frames.checks import pandas_quirks
 from starling._frames.compute import outcomes
 
 pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]

@@ -8,8 +8,10 @@ import pytest
 from frame_comparison import strict_difference
 
 import starling
-from starling._frames import execution, fallback, pandas_quirks
+from starling._frames.checks import pandas_quirks
 from starling._frames.compute import outcomes
+from starling._frames.explain import fallback
+from starling._frames.run import execution
 
 pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 

@@ -11,8 +11,8 @@ import pytest
 from pandas.testing import assert_frame_equal, assert_series_equal
 
 import starling
-from starling._frames import footers
 from starling._frames.compute import outcomes
+from starling._frames.tasks import footers
 
 pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 

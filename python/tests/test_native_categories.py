@@ -7,8 +7,8 @@ import pytest
 from frame_comparison import strict_difference
 
 import starling
-from starling._frames import execution
 from starling._frames.compute import outcomes
+from starling._frames.run import execution
 
 pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 

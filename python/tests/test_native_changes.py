@@ -19,12 +19,14 @@ import starling
 from starling._core import open_clients
 from starling._dask_compat.expressions import new_collection
 from starling._dask_compat.expressions_known import SIGNATURES
-from starling._dask_hooks import native_hooks
-from starling._frames import fallback, pandas_quirks, self_checks, settings
+from starling._frames import hooks as frame_hooks
+from starling._frames import settings
+from starling._frames.checks import pandas_quirks, self_checks
+from starling._frames.checks.probes import _FILE_PROBES, PROBES, WRAPPER_PROBES, render
 from starling._frames.compute import outcomes, report_unavailable
-from starling._frames.exchange import tasks as exchange_tasks
-from starling._frames.probes import _FILE_PROBES, PROBES, WRAPPER_PROBES, render
-from starling._frames.translator import RULES
+from starling._frames.explain import fallback
+from starling._frames.translate.translator import RULES
+from starling._shuffle.frames import tasks as exchange_tasks
 from starling.errors import NativeWarning
 
 pytestmark = pytest.mark.full_program
@@ -71,7 +73,7 @@ PROGRAM = """
 import json, sys, warnings
 import dask, dask.dataframe as dd, numpy as np, pandas as pd
 import starling
-from starling._frames.exchange.pieces import cut_partition
+from starling._shuffle.frames.pieces import shuffle_write
 from starling._frames.compute import outcomes
 
 def observe(lazy):
@@ -104,7 +106,7 @@ if __name__ == "__main__":
         }
         seen = {name: observe(lazy) for name, lazy in programs.items()}
         graph = dd.from_pandas(data, 2).shuffle("k").optimize().__dask_graph__()
-        seen["has_own_shuffle"] = any(getattr(task, "func", None) is cut_partition for task in graph.values())
+        seen["has_own_shuffle"] = any(getattr(task, "func", None) is shuffle_write for task in graph.values())
     print(json.dumps(seen))
 """
 
@@ -187,7 +189,7 @@ def test_probes_expect_what_the_engine_computes(engine):
 
 
 def test_only_the_probes_of_wrappers_need_a_client(monkeypatch):
-    monkeypatch.setattr(native_hooks, "_has_clients", False)
+    monkeypatch.setattr(frame_hooks, "_has_clients", False)
     failed = {name for name in APPLICABLE if self_checks._run_probe(name, PROBES[name])}
     # The seed is a default value of Dask, which only closing the client resets.
     assert failed | {"seeded sample"} == WRAPPER_PROBES.keys()

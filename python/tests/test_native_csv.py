@@ -16,11 +16,11 @@ from test_native_pickles import ReleasedUnpickler
 
 import starling
 from starling._dask_compat.frames import csv_read
-from starling._frames import csv_tasks
 from starling._frames.compute import outcomes
-from starling._frames.costs import CostModel
-from starling._frames.file_inspection import FileInspector
-from starling._frames.planner import PlanRequest, make_plan
+from starling._frames.plan.costs import CostModel
+from starling._frames.plan.planner import PlanRequest, make_plan
+from starling._frames.tasks import csv_tasks
+from starling._frames.tasks.file_inspection import FileInspector
 from starling._protocol import serialization
 
 pytestmark = pytest.mark.full_program

@@ -11,9 +11,11 @@ import pytest
 from frame_comparison import strict_difference
 
 import starling
-from starling._frames import costs, fallback, pandas_quirks, self_checks
+from starling._frames.checks import pandas_quirks, self_checks
 from starling._frames.compute import outcomes
-from starling._frames.rules import csv_files
+from starling._frames.explain import fallback
+from starling._frames.plan import costs
+from starling._frames.translate.rules import csv_files
 from starling._sql import arrow_exchange
 
 pytestmark = pytest.mark.full_program
@@ -54,7 +56,7 @@ def test_a_client_prepares_the_engine_only_for_programs_that_may_use_it():
         with dask.config.set({"starling.native": "off"}):
             start()
         start()
-        print(sys.modules["starling._frames.self_checks"]._results["ReadParquetFSSpec"])
+        print(sys.modules["starling._frames.checks.self_checks"]._results["ReadParquetFSSpec"])
     """
     printed = subprocess.run([sys.executable, "-c", script], stdout=subprocess.PIPE, text=True, check=True).stdout
     assert printed.split() == ["False", "False", "True", "None"]

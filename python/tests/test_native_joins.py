@@ -11,8 +11,9 @@ import pytest
 from pandas.testing import assert_frame_equal
 
 import starling
-from starling._frames import join_writing, pandas_quirks
+from starling._frames.checks import pandas_quirks
 from starling._frames.compute import outcomes
+from starling._frames.write import join_writing
 
 pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 

@@ -14,8 +14,9 @@ from frame_sources import edge_case_table
 from pandas.testing import assert_frame_equal
 
 import starling
-from starling._frames import group_layout, hash_check, pandas_quirks, self_checks
+from starling._frames.checks import pandas_quirks, self_checks
 from starling._frames.compute import outcomes
+from starling._frames.translate import group_layout, hash_check
 
 pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 

@@ -15,9 +15,10 @@ import pyarrow as pa
 import pytest
 from test_pickle_names import RELEASED, pickles_of
 
-from starling._dask_compat.exchange import bundle_of, cuts_of
-from starling._frames import convert, source_tasks, step_tasks
-from starling._frames.handover import ToEngine, ToEngineWithDtypes
+from starling._dask_compat.exchange import bundle_of, writes_of
+from starling._frames import convert
+from starling._frames.run.handover import ToEngine, ToEngineWithDtypes
+from starling._frames.tasks import source_tasks, step_tasks
 from starling._protocol import serialization
 
 IN_TASKS_OF_FRAMES = {
@@ -60,7 +61,7 @@ def test_workers_of_protocol_10_can_run_the_tasks_of_frames(program: Any) -> Non
     expr = program(dd.from_pandas(ROWS, 4)).simplify().lower_completely()
     graph, keys = expr.__dask_graph__(), expr.__dask_keys__()
     # The client resolves these tasks, and does not send them.
-    unsent = {key: node for key, node in graph.items() if cuts_of(node) or bundle_of(node)}
+    unsent = {key: node for key, node in graph.items() if writes_of(node) or bundle_of(node)}
     head, *buffers = serialization.dumps({key: node for key, node in graph.items() if key not in unsent})
     loaded = ReleasedUnpickler(io.BytesIO(head), buffers=buffers).load()
     assert serialized(dask.get(loaded | unsent, keys)) == serialized(dask.get(graph, keys))

@@ -13,10 +13,11 @@ from frame_sources import edge_case_table
 from pandas.testing import assert_frame_equal
 
 from starling._dask_compat.graphs import Task, TaskRef
-from starling._frames import self_checks, shuffle
-from starling._frames.exchange import hashing, pieces, sizes, tasks
-from starling._frames.exchange.planning import Capacity, choose_width
+from starling._frames import shuffle
+from starling._frames.checks import self_checks
 from starling._protocol import serialization
+from starling._shuffle.frames import hashing, pieces, sizes, tasks
+from starling._shuffle.frames.planning import Capacity, choose_width
 
 
 class Subclass(pd.DataFrame):
@@ -67,13 +68,13 @@ def lower(parts, key="n", selected=None, **options):
 
 def tasks_of(expr, width=1, boundaries=None):
     described = dataclasses.replace(tasks.describe_shuffle(expr), width=width)
-    layer = described.exchange_layer() | tasks.join_layer([described])
+    layer = described.exchange_layer() | tasks.read_layer([described])
     if boundaries:
         ranges, keys = described.range_tasks(0, boundaries)
         drops_labels = described.label_groups is not None
         for key, target in described.outputs.items():
             if target in keys:
-                layer[key] = Task(key, pieces.join_ranges, drops_labels, *map(TaskRef, keys[target]))
+                layer[key] = Task(key, pieces.concat_ranges, drops_labels, *map(TaskRef, keys[target]))
         layer |= ranges
     return layer
 
@@ -124,14 +125,14 @@ def test_keys_are_hashed_as_by_dask(shape):
     for keys in (*([name] for name in names), names):
         lowered = rows.shuffle(keys, shuffle_method="tasks").expr.lower_completely()
         expr = next(it for it in lowered.walk() if type(it).__name__ == "AssignPartitioningIndex")
-        actual = hashing.hashing_task(expr, "key", 0)({(expr.frame._name, 0): frame})
+        actual = hashing.targets_task(None, expr, "key", 0)({(expr.frame._name, 0): frame})
         assert_frame_equal(actual, expr.operation(frame, *expr.operands[1:]), check_exact=True)
 
 
 def cut_of(frame, count, **options):
     expr, graph = lower([frame] * 2, npartitions=count, **options)
     layer = tasks_of(expr)
-    return dask.get(graph | layer, (f"cut-{expr._name}", 0))
+    return dask.get(graph | layer, (f"write-{expr._name}", 0))
 
 
 def pickled_bytes(values):

@@ -14,9 +14,10 @@ from fsspec.implementations.local import LocalFileSystem
 from pandas.testing import assert_series_equal
 
 import starling
-from starling._frames import fallback, planner
 from starling._frames.compute import outcomes
-from starling._frames.translator import Translator
+from starling._frames.explain import fallback
+from starling._frames.plan import planner
+from starling._frames.translate.translator import Translator
 
 pytestmark = pytest.mark.full_program
 

@@ -10,8 +10,8 @@ import pytest
 from frame_comparison import strict_difference
 
 import starling
-from starling._frames import execution, step_execution
 from starling._frames.compute import outcomes
+from starling._frames.run import execution, step_execution
 
 pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 

@@ -13,8 +13,8 @@ from frame_sources import make_sources
 from pandas.testing import assert_frame_equal
 
 import starling
-from starling._frames import writing
 from starling._frames.compute import outcomes
+from starling._frames.write import writing
 
 pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 

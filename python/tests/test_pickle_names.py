@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import pickle
+import pkgutil
 import subprocess
 import sys
 import zlib
 from pathlib import Path
+from typing import Any, cast
 
 import pytest
 
 from starling import Client
 from starling._protocol import function_pickles, serialization
+from starling._resume.fingerprints.rules import OBJECT_RULES
 
 SENT = {
     "_calls": ("_input", "_input_list"),
@@ -107,6 +110,28 @@ def test_functions_are_compressed_with_the_dictionary_of_the_first_release() -> 
 def test_the_names_in_pickles_of_fused_tasks_stay() -> None:
     names: dict[str, tuple[str, ...]] = {"_protocol.fused_steps": ("FusedSteps", "_Step", "_isolate", "run_template")}
     assert all(pickle.loads(pickled).__name__ == name for pickled, name in pickles_of(names).items())
+
+
+def test_the_names_in_the_graph_of_a_rechunked_array_stay() -> None:
+    names = {
+        "_dask_hooks.exchanges.layers": ("_ExchangeLayer", "_annotate"),
+        "_dask_compat.exchange": ("_UnfusedTask", "collect_cuts", "select_bundle"),
+    }
+    assert all(pickle.dumps(pickle.loads(pickled), 0).startswith(pickled[:-1]) for pickled in pickles_of(names))
+
+
+@pytest.mark.parametrize(
+    ("function", "module", "name"),
+    [
+        ("_shuffle.frames.pieces:shuffle_write", "_frames.exchange.pieces", "cut_partition"),
+        ("_shuffle.frames.stale_files:_finish_write", "_frames.stale_files", "_finish_write"),
+        ("_shuffle.arrays.rechunk:read_boxes", "_dask_hooks.exchanges.rechunk", "join_boxes"),
+        ("_shuffle.bags:write_items", "_dask_hooks.exchanges.bags", "cut_items"),
+    ],
+)
+def test_a_journal_knows_a_moved_function_by_its_released_name(function: str, module: str, name: str) -> None:
+    describe = OBJECT_RULES["starling:PortableFunction"]
+    assert describe(cast(Any, None), pkgutil.resolve_name(f"starling.{function}")) == (name, f"starling.{module}")
 
 
 def test_the_names_in_pickles_of_open_files_and_their_locks_stay() -> None:

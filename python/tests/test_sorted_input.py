@@ -7,9 +7,9 @@ import pandas as pd
 import pytest
 from pandas.testing import assert_frame_equal
 
-from starling._frames.settings import tasks_are_adjusted
+from starling._frames.settings import engine_status
 
-pytestmark = pytest.mark.skipif(not tasks_are_adjusted(), reason="dask: tasks are adjusted from Dask 2025.4 on")
+pytestmark = pytest.mark.skipif(bool(engine_status()), reason="dask: tasks are adjusted from Dask 2025.4 on")
 
 ROWS = 400
 TIMES = pd.Series(pd.date_range("2024-01-01", periods=ROWS, freq="min"))

@@ -14,7 +14,7 @@ import pandas as pd
 import pytest
 
 import starling
-from starling._frames import stale_files
+from starling._shuffle.frames import stale_files
 
 
 class Write:

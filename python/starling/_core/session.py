@@ -512,12 +512,12 @@ class Session:
             return placeholder._set_done(failure.status, None, failure) if placeholder.status == PENDING else ()
 
     def submit_input_set(self, key: Any, members: Sequence[Task]) -> Task:
-        """Submits an input set, which never runs or finishes. `call_format.pickle_join` takes it."""
+        """Submits an input set, which never runs or finishes. `call_format.pickle_shuffle_read` takes it."""
         if self.deferrals.unsent and self._has_placeholder(members):
             return self.deferrals.buffer(key, members, functools.partial(self.submit_input_set, key, members))
         options = b'{"is_input_set": true}'
         prefix = _SUBMIT.pack(len(options), len(members)) + options + self._numbers_of(members)
-        # A join needs the modules of the cuts to load their parts.
+        # A shuffle read needs the modules of the writes to load their parts.
         code = self.code.holder_for(self, [], members)
         task = self.new_task(key)
         task.code = code

@@ -1,8 +1,8 @@
 """An all-to-all exchange as Dask tasks, whose number grows with sources plus targets.
 
-Each source is a *cut*: a task that returns a list with one piece for each *bundle* of targets. One task collects all
-cuts, and one for each bundle selects its pieces. That is correct on any scheduler. On a cluster neither task runs:
-`_graph/exchanges.py` gives the cuts' outputs parts, and a task that takes a bundle fetches only its own.
+Each source has a *shuffle write*: a task that returns a list with one piece for each *bundle* of targets. One task
+collects all writes, and one for each bundle selects its pieces. That is correct on any scheduler. On a cluster neither
+task runs: `_shuffle/exchanges.py` gives the writes' outputs parts, and a *shuffle read* fetches only its own bundle.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class _ItemTask(_UnfusedTask):
 
 
 def exchange_tasks(name: str, sources: Sequence[Any], bundle_count: int) -> tuple[dict[Any, Task], list[Any]]:
-    """The tasks of an exchange between the cuts `sources`, and the key of each bundle. The value of a bundle is the
+    """The tasks of an exchange between the writes `sources`, and the key of each bundle. The value of a bundle is the
     list of its pieces, in the order of the sources. `name` must have a token."""
     keys = [(f"bundle-{name}", number) for number in range(bundle_count)]
     tasks: list[Task] = [_UnfusedTask(name, collect_cuts, *map(TaskRef, sources))]
@@ -41,10 +41,10 @@ def exchange_tasks(name: str, sources: Sequence[Any], bundle_count: int) -> tupl
     return {task.key: task for task in tasks}, keys
 
 
-def item_task(key: Any, join: Any, number: int) -> Task:
+def item_task(key: Any, read: Any, number: int) -> Task:
     """The task of a target that shares its bundle. Dask does not fuse it with its dependent, which therefore fetches
-    only this item of the join's list."""
-    return _ItemTask(key, operator.getitem, TaskRef(join), number)
+    only this item of the read's list."""
+    return _ItemTask(key, operator.getitem, TaskRef(read), number)
 
 
 def unfused_task(key: Any, function: Any, *args: Any) -> Task:
@@ -52,16 +52,17 @@ def unfused_task(key: Any, function: Any, *args: Any) -> Task:
     return _ItemTask(key, function, *args)
 
 
-def collect_cuts(*cuts: Sequence[Any]) -> tuple[Sequence[Any], ...]:
-    return cuts
+def collect_cuts(*writes: Sequence[Any]) -> tuple[Sequence[Any], ...]:
+    """Graphs that earlier releases have pickled refer to this name."""
+    return writes
 
 
-def select_bundle(cuts: Sequence[Sequence[Any]], number: int) -> list[Any]:
-    return [cut[number] for cut in cuts]
+def select_bundle(writes: Sequence[Sequence[Any]], number: int) -> list[Any]:
+    return [write[number] for write in writes]
 
 
-def cuts_of(node: GraphNode | None) -> list[Any] | None:
-    """The keys of the cuts, if the task collects those of an exchange."""
+def writes_of(node: GraphNode | None) -> list[Any] | None:
+    """The keys of the writes, if the task collects those of an exchange."""
     if not isinstance(node, Task) or node.func is not collect_cuts:
         return None
     keys = list(map(_referenced_key, node.args))

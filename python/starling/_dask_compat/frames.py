@@ -20,6 +20,10 @@ ArrowDatasetEngine: Final = import_private("dask.dataframe.io.parquet.arrow", "A
 concat_partitions: Final = import_private("dask.dataframe.core", "_concat")
 partitioning_index: Final = import_private("dask.dataframe.shuffle", "partitioning_index")
 shuffle_group: Final = import_private("dask.dataframe.shuffle", "shuffle_group")
+TARGETS: Final = "_partitions"
+"""The column in which Dask's shuffle has the new partition of each row."""
+HIDDEN_PREFIX: Final = ".starling-"
+"""Begins the name of each temporary file or folder of a `to_parquet`. Readers of the data set skip such names."""
 
 _read_csv: Final = import_private("dask.dataframe.io.csv", "_read_csv")
 _NA_STRINGS: Final = import_private("pandas._libs.parsers", "STR_NA_VALUES")

@@ -32,6 +32,18 @@ def attach(key: str, wrapper: Wrapper) -> None:
     _when_found(key, lambda owner, name: _wrap(owner, name, wrapper, PATCHES[key].in_place))
 
 
+def attach_while(is_active: Callable[[], object], key: str, wrapper: str) -> None:
+    """Like :func:`attach`, with the `module.function` of a wrapper in this package, which is imported when it is first
+    needed. It gets only the calls without keywords while `is_active()`."""
+    module, name = wrapper.rsplit(".", 1)
+    load = functools.cache(functools.partial(importlib.import_module, f"starling.{module}"))
+
+    def call(original: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        return original(*args, **kwargs) if kwargs or not is_active() else getattr(load(), name)(original, *args)
+
+    attach(key, call)
+
+
 def modify(key: str, change: Callable[[Any], None]) -> None:
     """Like :func:`attach`, for a target that is not a function: calls `change` with it."""
     _when_found(key, lambda owner, name: change(getattr(owner, name)))

@@ -11,21 +11,20 @@ from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
 from starling._dask_compat import import_hooks, releases
-from starling._dask_hooks import allocations, entry_points, file_locks, native_hooks, p2p, writer_hooks
-from starling._dask_hooks.exchanges import hooks as exchange_hooks
+from starling._dask_hooks import allocations, entry_points, file_locks, writer_hooks
 from starling._dask_hooks.scheduler import _Scheduler as _Scheduler
 from starling._settings import config, nodes
 
 if TYPE_CHECKING:
     from starling.client import Client
 
-_TASK_METHODS: Final = {p2p.SHUFFLE_METHOD: "tasks", p2p.RECHUNK_METHOD: "tasks"}
+_TASK_METHODS: Final = {"dataframe.shuffle.method": "tasks", "array.rechunk.method": "tasks"}
 """Dask's default methods need a shared local disk or Dask's own scheduler. The method is chosen before a client sees
 the graph, so these overrides apply to all clients."""
 _HIDDEN_FRAMES_SETTING: Final = "admin.traceback.shorten"
 _STARLING_FRAMES: Final = (
     r"starling[\\/](client|dask|_client[\\/]methods[\\/](collections|results)|_core[\\/](event_loop|open_clients)"
-    r"|_dask_\w+[\\/]\w+|_frames[\\/]compute)\.py"
+    r"|_dask_\w+[\\/]\w+|_frames[\\/](compute|hooks))\.py"
 )
 """Starling's files, whose frames Dask should omit from task tracebacks."""
 
@@ -42,12 +41,9 @@ def update_overrides(scheduler: Client | _Scheduler | None, has_clients: bool) -
         _overrides.update(_TASK_METHODS if has_clients else {})
         _overrides.update({} if scheduler is None else {"scheduler": scheduler})
     import_hooks.after_import("dask", _apply_overrides)
-    p2p.set_enabled(has_clients)
-    native_hooks.enable(has_clients)
     if has_clients:
         allocations.install()
         entry_points.install()
-        exchange_hooks.install()
         file_locks.install()
         writer_hooks.install()
 

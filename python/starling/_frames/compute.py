@@ -23,23 +23,24 @@ from starling._dask_compat.expressions import (
     new_collection,
 )
 from starling._diagnostics import summaries
-from starling._frames import fallback, self_checks
-from starling._frames.compare import difference, difference_of_partitions, tolerance_for
-from starling._frames.costs import CostModel
+from starling._frames.checks import self_checks
 from starling._frames.decline import Decline
-from starling._frames.deferred import defer_plan, placeholders_of
-from starling._frames.deferred_tasks import can_defer
-from starling._frames.explanation import describe
+from starling._frames.explain import fallback
+from starling._frames.explain.explanation import describe
+from starling._frames.explain.summary import summarize
 from starling._frames.expressions import Expr, is_expr, ndim_of, operation_of, walk
-from starling._frames.file_inspection import FileInspector
-from starling._frames.finishing import Remainder
-from starling._frames.handover import is_in_client, local_result
-from starling._frames.loop import run_plan
-from starling._frames.outcomes import Done, UseTasks
-from starling._frames.planner import Plan, PlanRequest, are_independent_writes, make_optimistic_plan, make_plan
+from starling._frames.plan.costs import CostModel
+from starling._frames.plan.planner import Plan, PlanRequest, are_independent_writes, make_optimistic_plan, make_plan
+from starling._frames.run.compare import difference, difference_of_partitions, tolerance_for
+from starling._frames.run.deferred import defer_plan, placeholders_of
+from starling._frames.run.finishing import Remainder
+from starling._frames.run.handover import is_in_client, local_result
+from starling._frames.run.loop import run_plan
+from starling._frames.run.outcomes import Done, UseTasks
 from starling._frames.settings import Mode, Settings, engine_status, read_settings
-from starling._frames.summary import summarize
-from starling._frames.writing import PartlyWritten, ReadError
+from starling._frames.tasks.file_inspection import FileInspector
+from starling._frames.write.writing import PartlyWritten, ReadError
+from starling._graph.deferred_tasks import can_defer
 from starling._protocol.failure_kinds import FailureKind, classify
 from starling.errors import ClusterLost, FutureCancelledError, NativeError, NativeWarning
 

@@ -11,8 +11,8 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 
-from starling._frames.by_value import pickled_by_value
 from starling._frames.dtypes import INT64, Dtype, arrow_type, can_hold_missing, is_numpy, same_dtype
+from starling._protocol.portable_functions import PortableFunction
 from starling._sql.arrow_exchange import as_partition
 
 ROW_BITS: Final = 36
@@ -37,7 +37,7 @@ def schema_of(fields: Sequence[Field]) -> pa.Schema:
     return pa.schema([(field.name, arrow_type(field.dtype)) for field in fields])
 
 
-@pickled_by_value
+@PortableFunction
 def frame_to_arrow(partition: Any, number: int, fields: Sequence[Field], columns: Sequence[Any]) -> object:
     """:func:`to_arrow` for a frame whose `meta` has these columns."""
     if type(partition) is pd.DataFrame and len(partition) and len(partition.columns) != len(columns):

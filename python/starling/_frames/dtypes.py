@@ -9,7 +9,7 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 
-from starling._frames.by_value import pickled_by_value
+from starling._protocol.portable_functions import PortableFunction
 
 Dtype: TypeAlias = Any
 
@@ -113,13 +113,13 @@ def provisional_dtype(source: str, is_ordered: bool) -> Dtype:
     return pd.CategoricalDtype([PROVISIONAL_CATEGORY + source], is_ordered)
 
 
-@pickled_by_value
+@PortableFunction
 def is_provisional(dtype: Dtype) -> bool:
     categories = dtype.categories if type(dtype) is pd.CategoricalDtype else None
     return categories is not None and len(categories) == 1 and str(categories[0]).startswith(PROVISIONAL_CATEGORY)
 
 
-@pickled_by_value
+@PortableFunction
 def is_narrow_integer(dtype: Dtype) -> bool:
     return is_numpy(dtype) and dtype.kind == "i" and dtype.itemsize < 8
 

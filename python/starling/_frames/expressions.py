@@ -15,8 +15,8 @@ from starling._dask_compat.expressions import (
     optimize_until,
     would_fuse,
 )
+from starling._frames.checks.self_checks import operation_of_class
 from starling._frames.decline import require
-from starling._frames.self_checks import operation_of_class
 
 Expr: TypeAlias = Any
 

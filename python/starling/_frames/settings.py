@@ -48,14 +48,6 @@ def engine_status() -> str | None:
     return None
 
 
-def tasks_are_adjusted() -> bool:
-    """True if the patches that make tasks agree with the engine apply, regardless of `starling.native`.
-
-    Each wrapper also checks its own target, and calls the original method if that has changed.
-    """
-    return engine_status() is None
-
-
 def read_settings() -> Settings:
     """Reads the settings, regardless of :func:`engine_status`. Raises `ValueError` for an invalid value."""
     setting = dask.config.get("starling.native", None)

@@ -1,4 +1,4 @@
-"""The shuffle functions that clients of protocol 10 name in their tasks. Today's clients use `exchange`."""
+"""The shuffle functions that clients of protocol 10 name in their tasks. Today's clients use `_shuffle/`."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import numpy as np
 import pandas as pd
 
 from starling._dask_compat.frames import (
+    TARGETS,
     blocks_of,
     concat_block_arrays,
     concat_partitions,
@@ -18,7 +19,6 @@ from starling._dask_compat.frames import (
     shuffle_group,
 )
 from starling._frames.dtypes import Kind, is_numpy, kind_of
-from starling._frames.exchange.pieces import TARGETS
 from starling._protocol.serialization import dumps_by_value
 
 

@@ -14,10 +14,10 @@ import dask.base
 import pandas as pd
 
 from starling._dask_compat.expressions import Blockwise, FrameBase, new_collection
-from starling._frames.by_value import pickled_by_value
 from starling._frames.dtypes import can_hold_missing
 from starling._frames.expressions import Expr, divisions_of, operation_of
 from starling._frames.task_order import is_pandas
+from starling._protocol.portable_functions import PortableFunction
 
 
 class KeyBounds(Blockwise):  # type: ignore[misc]
@@ -30,7 +30,7 @@ class KeyBounds(Blockwise):  # type: ignore[misc]
         return self.frame._meta
 
     @staticmethod
-    @pickled_by_value
+    @PortableFunction
     def operation(keys: Any) -> list[Any] | None:
         if len(keys) == 0 or keys.hasnans:
             return None

@@ -8,12 +8,12 @@ import pandas as pd
 
 from starling._dask_compat.expressions import NLargest, NUnique, plain_column_projection
 from starling._dask_compat.frames import concat_partitions
-from starling._frames.by_value import pickled_by_value
 from starling._frames.expressions import Expr, as_list, is_expr, operation_of, options_of
 from starling._frames.task_order import TOP_K_ENDS, TopK, is_pandas, may_adjust
+from starling._protocol.portable_functions import PortableFunction
 
 
-@pickled_by_value
+@PortableFunction
 def _distinct_pairs(chunks: list[Any], **_: Any) -> Any:
     pairs = concat_partitions(chunks)
     return pairs[~pairs.reset_index(allow_duplicates=True).duplicated().to_numpy()]
@@ -21,7 +21,7 @@ def _distinct_pairs(chunks: list[Any], **_: Any) -> Any:
 
 class NUniqueWithMissingKeys(NUnique):  # type: ignore[misc]
     @staticmethod
-    @pickled_by_value
+    @PortableFunction
     def chunk(rows: Any, *by: Any, name: Any, **_: Any) -> Any:
         keys = [key if isinstance(key, pd.Series) else rows[key] for key in by]
         pairs = (rows if rows.ndim == 1 else rows[name]).to_frame(name).set_index(keys)
@@ -31,7 +31,7 @@ class NUniqueWithMissingKeys(NUnique):  # type: ignore[misc]
     combine = staticmethod(_distinct_pairs)
 
     @staticmethod
-    @pickled_by_value
+    @PortableFunction
     def aggregate(chunks: list[Any], levels: Any, name: Any) -> Any:
         return concat_partitions(chunks).groupby(level=levels, observed=True, dropna=False)[name].nunique()
 

@@ -24,10 +24,10 @@ from starling._dask_compat.expressions import (
 )
 from starling._dask_compat.expressions_known import SIGNATURES
 from starling._dask_compat.frames import concat_partitions
-from starling._frames.by_value import pickled_by_value
+from starling._frames.checks.self_checks import find_change, find_signature_change
 from starling._frames.dtypes import INT64, Dtype, has_unknown_categories, index_dtypes, is_narrow_integer, kind_of
 from starling._frames.expressions import Expr, operation_of, options_of, walk
-from starling._frames.self_checks import find_change, find_signature_change
+from starling._protocol.portable_functions import PortableFunction
 
 _STABLE: Final = {"kind": "stable"}
 TOP_K_ENDS: Final = {"NFirst": "head", "NLast": "tail"}
@@ -46,7 +46,7 @@ class SortGroups(Blockwise):  # type: ignore[misc]
         return self.example
 
     @staticmethod
-    @pickled_by_value
+    @PortableFunction
     def operation(groups: Any, example: Any) -> Any:
         if example.ndim == 1 and example.name is None:
             # Dask's shuffle gives an unnamed series the name NaN.
@@ -58,7 +58,7 @@ class SortGroups(Blockwise):  # type: ignore[misc]
             return groups
 
 
-@pickled_by_value
+@PortableFunction
 def _sort_groups(groups: Any, dtypes: list[Dtype]) -> Any:
     index = groups.index
     if index.nlevels == 1:
@@ -74,7 +74,7 @@ def _sort_groups(groups: Any, dtypes: list[Dtype]) -> Any:
     return groups.set_axis(index).take(np.lexsort(ranks[::-1]))
 
 
-@pickled_by_value
+@PortableFunction
 def _restore_width(keys: pd.Index, dtype: Dtype) -> pd.Index:
     """Restores the dtype of narrow integer keys, which pandas turns into an `int64` RangeIndex if they are evenly
     spaced."""

@@ -33,13 +33,13 @@ _EARLY_RELEASE_TASKS_MIN: Final = 500
 
 
 class Exchange(NamedTuple):
-    """The tasks of `_dask_compat/exchange.py` that share one list of cuts."""
+    """The tasks of `_dask_compat/exchange.py` that share one list of shuffle writes."""
 
-    cuts: list[Key]
+    writes: list[Key]
     parts: dict[Item, int]
     """The part number of each bundle that is needed."""
     is_input_set: bool = False
-    """True if the joins name one input set, and not each cut."""
+    """True if the reads name one input set, and not each write."""
 
 
 @dataclasses.dataclass(slots=True)
@@ -80,7 +80,7 @@ class TaskGraph:
     splits: dict[Key, dict[Item, int]] = dataclasses.field(default_factory=dict)
     """The tasks whose outputs have parts, with the part number of each item. Set by `split_outputs`."""
     exchanges: dict[Key, Exchange] = dataclasses.field(default_factory=dict)
-    """The exchanges, by the key of the task that collects their cuts. Set by `find_exchanges` with `splits`."""
+    """The exchanges, by the key of the task that collects their writes. Set by `find_exchanges` with `splits`."""
     order: list[Key] = dataclasses.field(default_factory=list)
     """All needed keys in topological order. Set by `order_tasks`."""
     groups: dict[Key, list[Key]] = dataclasses.field(default_factory=dict)

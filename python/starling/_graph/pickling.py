@@ -49,7 +49,7 @@ class Runners(NamedTuple):
 
 
 class _Part(NamedTuple):
-    """A part of a split output, or the list of that part of all cuts of an exchange."""
+    """A part of a split output, or the list of that part of all shuffle writes of an exchange."""
 
     source: Source | list[Source] | InputSet
     number: int
@@ -92,7 +92,7 @@ class _Pickler:
             elif key in graph.actors:
                 yield from self._start_actor(key, node)
             elif key in graph.exchanges:
-                yield from self._collect_cuts(key)
+                yield from self._collect_writes(key)
             elif isinstance(node, DataNode) and key not in graph.outputs:
                 yield from self._pickle_data(key, node)
             elif graph.splits and (part := self._part_selected_by(node)) is not None:
@@ -218,13 +218,13 @@ class _Pickler:
         arguments = {name: _as_argument(value) for name, value in inputs.items()}
         yield StartActor(output, node, arguments, self._options.encode(key))
 
-    def _collect_cuts(self, key: Key) -> Iterator[Step]:
+    def _collect_writes(self, key: Key) -> Iterator[Step]:
         exchange = self._graph.exchanges[key]
-        cuts = self._values[key] = [self._values[cut] for cut in exchange.cuts]
+        writes = self._values[key] = [self._values[write] for write in exchange.writes]
         if exchange.is_input_set:
             output = Output()
-            self._values[key] = InputSet(output, len(cuts))
-            yield SubmitInputSet(output, key, cuts)
+            self._values[key] = InputSet(output, len(writes))
+            yield SubmitInputSet(output, key, writes)
 
     def _part_selected_by(self, node: GraphNode) -> _Part | None:
         if (bundle := bundle_of(node)) is not None and (exchange := self._graph.exchanges.get(bundle[0])):
@@ -254,7 +254,9 @@ class _Pickler:
         arguments = {name: Argument(it) if type(it) is Output else _as_argument(it) for name, it in inputs.items()}
         if parts and (sets := dict.fromkeys([it.source for it in parts if isinstance(it.source, InputSet)])):
             part = [parts[0].number, parts[0].total, len(split) + len(sets), len(sets), sum(it.size for it in sets)]
-            return self._submit_call(key, call_format.pickle_join(function, (*args, arguments), split, sets), part)
+            return self._submit_call(
+                key, call_format.pickle_shuffle_read(function, (*args, arguments), split, sets), part
+            )
         call: Any = call_format.pickle_call(function, (*args, arguments), {}, split)
         return self._submit_call(key, call, [parts[0].number, parts[0].total, len(split)] if parts else None)
 

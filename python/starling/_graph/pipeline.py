@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from starling._core.garbage_collection import paused_gc
-from starling._dask_hooks import p2p
 from starling._graph.culling import cull_tasks
-from starling._graph.exchanges import find_exchanges
 from starling._graph.fusion import fuse_tasks
 from starling._graph.graph import Key, TaskGraph
-from starling._graph.joins import inline_joins
 from starling._graph.lookup import bind_inputs, look_up_futures
 from starling._graph.order import order_tasks
 from starling._graph.pickling import Runners, pickle_tasks
@@ -25,10 +22,11 @@ Pass: TypeAlias = Callable[[TaskGraph, Target], None]
 """Updates the graph in place. It may query the cluster, but submits no task."""
 
 
-def warn_of_disk_shuffles(graph: TaskGraph, target: Target) -> None:
-    """A shuffle through local files loses data if the workers are on several machines."""
-    if not target.is_local:
-        p2p.check_disk_shuffles(graph.nodes)
+class FeaturePasses(NamedTuple):
+    """The passes that a feature adds, around the one that splits outputs into parts."""
+
+    before_splitting: tuple[Pass, ...] = ()
+    after_splitting: tuple[Pass, ...] = ()
 
 
 def find_checkpoints(graph: TaskGraph, target: Target) -> None:
@@ -36,24 +34,24 @@ def find_checkpoints(graph: TaskGraph, target: Target) -> None:
         graph.checkpoints = graph.resume_plan.find_checkpoints(graph)
 
 
-PASSES: Final[tuple[Pass, ...]] = (
-    look_up_futures,
-    cull_tasks,
-    warn_of_disk_shuffles,
-    find_checkpoints,
-    inline_joins,
-    split_outputs,
-    find_exchanges,
-    order_tasks,
-    bind_inputs,
-    fuse_tasks,
-    find_wide_layers,
-)
+def all_passes(added: FeaturePasses) -> tuple[Pass, ...]:
+    return (
+        look_up_futures,
+        cull_tasks,
+        find_checkpoints,
+        *added.before_splitting,
+        split_outputs,
+        *added.after_splitting,
+        order_tasks,
+        bind_inputs,
+        fuse_tasks,
+        find_wide_layers,
+    )
 
 
-def submit_graph(graph: TaskGraph, target: Target, runners: Runners) -> dict[Key, Future]:
+def submit_graph(graph: TaskGraph, target: Target, runners: Runners, added: FeaturePasses) -> dict[Key, Future]:
     """Submits what the wanted keys need, and returns their futures."""
     with paused_gc():
-        for run_pass in PASSES:
+        for run_pass in all_passes(added):
             run_pass(graph, target)
     return submit_steps(graph, target, pickle_tasks(graph, runners))

@@ -53,11 +53,11 @@ class SubmitCall:
 
 @dataclasses.dataclass(slots=True)
 class SubmitInputSet:
-    """Submits the record that stands for the cuts of an exchange."""
+    """Submits the record that stands for the shuffle writes of an exchange."""
 
     output: Output
     key: Key
-    cuts: list[Source]
+    writes: list[Source]
 
 
 @dataclasses.dataclass(slots=True)

@@ -56,7 +56,7 @@ def _send_steps(
             submitted[step.output] = _submit_template(session, step)
             templates.append(step.output)
         elif isinstance(step, SubmitInputSet):
-            submitted[step.output] = session.submit_input_set(step.key, [submitted.get(it, it) for it in step.cuts])
+            submitted[step.output] = session.submit_input_set(step.key, [submitted.get(it, it) for it in step.writes])
         elif isinstance(step, ScatterData):
             submitted[step.output] = session.send_ahead(step.key, step.pieces)
             scattered.append(step.output)

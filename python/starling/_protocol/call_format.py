@@ -270,7 +270,9 @@ class InputSet:
         return serialization.pickling.reduce_future(self)
 
 
-def pickle_join(function: PickledFunction, args: Any, first: Iterable[Input], sets: Iterable[InputSet]) -> PickledCall:
+def pickle_shuffle_read(
+    function: PickledFunction, args: Any, first: Iterable[Input], sets: Iterable[InputSet]
+) -> PickledCall:
     """Pickles a call whose inputs begin with `first` and these sets. The worker replaces each set by its members."""
     numbers = {task: number for number, task in enumerate(first)}
     members: dict[InputSet, range] = {}

@@ -7,23 +7,27 @@ import pickle
 import types
 import zlib
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, Generic, ParamSpec, TypeVar
 
 from starling._protocol import serialization
+
+_Parameters = ParamSpec("_Parameters")
+_Result = TypeVar("_Result")
 
 _CACHED_BYTES_MIN: Final = 4096
 """A function with a larger pickle is compressed, and each process loads it only once."""
 
 
-class PortableFunction:
-    """Decorates a module's function. It is pickled by value only once, so the calls that contain it need no
-    cloudpickle. Any function of this package that it calls needs the decorator too."""
+class PortableFunction(Generic[_Parameters, _Result]):
+    """Decorates a function without a closure or default arguments. It is pickled by value only once, so the calls that
+    contain it need no cloudpickle. Any function of this package that it calls needs the decorator too, unless every
+    release has it."""
 
-    def __init__(self, function: Callable[..., Any]) -> None:
+    def __init__(self, function: Callable[_Parameters, _Result]) -> None:
         self._function = function
-        self.__name__, self.__doc__ = function.__name__, function.__doc__
+        self.__module__, self.__name__, self.__doc__ = function.__module__, function.__name__, function.__doc__
 
-    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+    def __call__(self, /, *args: _Parameters.args, **kwargs: _Parameters.kwargs) -> _Result:
         return self._function(*args, **kwargs)
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -42,7 +46,7 @@ class PortableFunction:
     def _compressed(self) -> bytes:
         return zlib.compress(self._pickled, 9)
 
-    def _copy(self, copies: dict[PortableFunction, Any]) -> Any:
+    def _copy(self, copies: dict[object, Any]) -> Any:
         """A function without annotations, whose globals have copies of the portable functions that it calls."""
         if self not in copies:
             code, scope = self._function.__code__, dict(self._function.__globals__)

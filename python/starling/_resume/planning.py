@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from dask.utils import key_split
 
-from starling._dask_compat.exchange import bundle_of, cuts_of
+from starling._dask_compat.exchange import bundle_of, writes_of
 from starling._dask_compat.graphs import Task
 from starling._graph.graph import Key, TaskGraph, layer_of
 from starling._graph.lookup import look_up_futures
@@ -278,9 +278,9 @@ class ResumePlan:
         """The client rewrites shuffles to fit the cluster, so their steps may have other values in each run."""
         excluded: list[Key] = []
         for key in [key for key, node in nodes.items() if isinstance(node, Task) and node.block_fusion]:
-            if (cuts := cuts_of(nodes[key])) is not None:
-                excluded += [key, *map(self._graph.resolve, cuts)]
-            elif bundle_of(nodes[key]) or getattr(nodes[key].func, "__name__", "") in ("plan_joins", "join_partition"):
+            if (writes := writes_of(nodes[key])) is not None:
+                excluded += [key, *map(self._graph.resolve, writes)]
+            elif bundle_of(nodes[key]) or getattr(nodes[key].func, "__name__", "") in ("plan_reads", "shuffle_read"):
                 excluded.append(key)
         self._priorities.update(dict.fromkeys(excluded, Priority.NEVER))
 

@@ -54,7 +54,7 @@ def _write_parquet(job: Job, call: Call) -> Effect:
 
 
 def _write_parquet_with_manifest(job: Job, call: Call) -> Effect:
-    """For the task of `_frames/stale_files.py`, whose folder is another in each run."""
+    """For the task of `_shuffle/frames/stale_files.py`, whose folder is another in each run."""
     writer, frame, number, manifest_folder = call.args
     effect = _write_parquet(job, Call(writer, (frame, (number,)), {}))
     assert isinstance(effect.outputs, PartitionedFiles)

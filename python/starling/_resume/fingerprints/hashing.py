@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final
 from starling._core.session import Task
 from starling._protocol import serialization
 from starling._resume.fingerprints import rules
+from starling._resume.fingerprints.released_names import HASHED_BY_CODE
 from starling._resume.fingerprints.rules import NotResumableError
 from starling._resume.fingerprints.statefulness import may_keep_state
 from starling._resume.journal.records import KEY_BYTES, digest
@@ -369,6 +370,11 @@ _method_for: Final[Callable[[type], _Method | None]] = functools.lru_cache(4096)
 
 
 def _apply_rule(name: str, hasher: Hasher, value: Any, facts: Facts) -> bytes:
+    if name == "starling:PortableFunction":
+        if value.__module__ in HASHED_BY_CODE:
+            return hasher._hash_function(value._function, facts)
+        # The name of a module that has moved looks like a path.
+        facts = Facts()
     return digest(hasher.encode((name, rules.OBJECT_RULES[name](hasher._job, value)), facts))
 
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling._protocol.portable_functions import PortableFunction
+from starling._resume.fingerprints.released_names import released_name
 from starling._resume.journal.tickets import Outputs
 
 if TYPE_CHECKING:
@@ -108,7 +109,7 @@ def _describe_file_manager(job: Job, manager: Any) -> Any:
 
 def _describe_portable(job: Job, function: Any) -> Any:
     """One of Starling's own functions, whose pickle depends on the hash seed."""
-    return function.__name__, getattr(getattr(function, "_function", None), "__module__", None)
+    return released_name(function.__name__, vars(function).get("__module__"))
 
 
 _LOCKS: Final = ("dask:SerializableLock", "xarray:SerializableLock", "starling:_Leased", "starling:MultiLock")

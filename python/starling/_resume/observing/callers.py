@@ -22,7 +22,7 @@ _QUIET_STANDARD_MODULES: Final = re.compile(
 )
 """These look for code, or write logs."""
 _QUIET_PACKAGES: Final = re.compile(r"-packages/(importlib_metadata|locket|loguru|partd)/")
-_PARQUET_CLEANUP: Final = f"{_PACKAGE}_frames/stale_files.py"
+_PARQUET_CLEANUP: Final = f"{_PACKAGE}_shuffle/frames/stale_files.py"
 """Its tasks are part of a known writer."""
 _QUIET_OWN_FOLDERS: Final = ("_code", "_resume", "_settings")
 

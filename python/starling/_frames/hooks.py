@@ -1,0 +1,266 @@
+"""Intercepts dask.dataframe expressions before Dask optimizes them, so that `_frames` can translate them to SQL.
+
+A scheduler receives them too late: they are already lowered, and lowering a sort runs tasks.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import sys
+import types
+import weakref
+from collections.abc import Callable, Iterator, Mapping
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from starling._core import task_context
+from starling._dask_compat import import_hooks, patching, releases
+from starling._dask_compat.private_members import frame_class
+from starling._dask_compat.sort_samples import SampleSeed, keep_divisions
+from starling._dask_hooks.scheduler import client_of, find_resumable_client, is_starling
+
+if TYPE_CHECKING:
+    from starling._dask_compat.meta_cache import MetaCache
+    from starling.client import Client
+
+_is_planned: Final = ContextVar("is_planned", default=False)
+"""True inside a computation that is already planned, so that nested ones, such as a sort's sampling, are not
+intercepted."""
+_metas: Final[ContextVar[MetaCache | None]] = ContextVar("metas", default=None)
+"""Set inside a planned computation."""
+_TASK_HOOKS: Final = (
+    ("lower_reduction", "task_order.lower_reduction"),
+    ("lower_sort", "task_order.lower_sort"),
+    ("lower_set_index", "task_order.lower_set_index"),
+    ("lower_set_partition", "task_order.lower_set_index"),
+    ("lower_reduction", "task_faults.lower_grouping"),
+    ("simplify_reduction", "task_faults.simplify_reduction"),
+    ("simplify_set_index", "task_faults.simplify_set_index"),
+    ("simplify_sort", "task_faults.simplify_sort"),
+    ("resample_divisions", "task_faults.resample_divisions"),
+    ("sort_divisions", "sort_divisions.calculate_divisions"),
+)
+"""Patches of Dask's expressions, each with its wrapper in `_frames`, which make tasks agree with the engine."""
+
+
+class _SchedulerChoice(NamedTuple):
+    """Records that Dask chose a Starling scheduler for these frames. Weak references avoid keeping their data alive."""
+
+    schedule: Any
+    frames: list[weakref.ref[Any]]
+
+    def is_for(self, roots: list[Any]) -> bool:
+        return [id(getattr(frame(), "expr", None)) for frame in self.frames] == list(map(id, roots))
+
+
+_last_choice: Final[ContextVar[_SchedulerChoice | None]] = ContextVar("last_choice", default=None)
+"""Passes the scheduler from `get_scheduler` to `optimize`, the two steps of `dask.compute`. They are patched instead of
+`compute` itself, which users may have imported by name."""
+
+_has_clients = False
+_sample_seed: Final = SampleSeed()
+
+
+def update(scheduler: object, has_clients: bool) -> None:
+    """Listens to the open clients."""
+    global _has_clients
+    _has_clients = has_clients
+    _sample_seed.set_fixed(has_clients)
+    if has_clients:
+        _install()
+
+
+def prepare_engine() -> None:
+    """Does the work of every first computation in advance, if the program has imported dask.dataframe."""
+    if "dask.dataframe" not in sys.modules or task_context.current_slot():
+        return
+    # The first computation reports any problem.
+    with contextlib.suppress(Exception):
+        if not releases.why_unsupported() and _is_engine_enabled():
+            from starling._frames import compute
+
+            with _mark_planned():
+                compute.prepare()
+
+
+@functools.cache
+def _install() -> None:
+    import_hooks.after_import("dask.dataframe", _attach)
+
+
+@functools.cache
+def _attach(_: types.ModuleType) -> None:
+    if releases.why_unsupported():
+        return
+    patching.attach("get_scheduler", _record_choice)
+    patching.attach("optimize", _optimize_later)
+    patching.attach("frame_persist", _persist)
+    for key, wrapper in _TASK_HOOKS:
+        patching.attach_while(_adjusts_tasks, key, f"_frames.{wrapper}")
+    patching.attach_while(_narrows_reads, "read_task", "_frames.tasks.csv_tasks.read_task")
+    patching.modify("quantile_seed", _attach_seed)
+    patching.attach("lower_set_index", keep_divisions)
+    patching.attach_while(lambda: _has_clients, "tokenize_parquet", "_dask_compat.parquet_tokens.tokenize_parquet_read")
+    patching.attach("merge_labels", _merge)
+    patching.attach("merge_meta", _merge_meta)
+    for key in ("blockwise_meta", "assign_meta", "reduction_meta"):
+        patching.attach(key, _shared_meta)
+
+
+def _shared_meta(by_dask: Callable[[Any], Any], expression: Any) -> Any:
+    return by_dask(expression) if (metas := _metas.get()) is None else metas.meta_of(by_dask, expression)
+
+
+def _merge_meta(by_dask: Callable[[Any], Any], merge: Any) -> Any:
+    if not _has_clients:
+        return by_dask(merge)
+    from starling._dask_compat.merge_meta import merge_meta
+
+    return _shared_meta(functools.partial(merge_meta, by_dask), merge)
+
+
+def _merge(merge: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    if not _has_clients:
+        return merge(*args, **kwargs)
+    from starling._dask_compat.merge_labels import merge_on_lists
+
+    return merge_on_lists(merge, *args, **kwargs)
+
+
+def _attach_seed(defaults: dict[str, Any]) -> None:
+    from starling._frames.settings import find_outdated_package
+
+    # `_dask_compat.expressions` may be what is importing dask.dataframe, so this must not need it.
+    if not find_outdated_package():
+        _sample_seed.attach(defaults)
+
+
+def _narrows_reads() -> bool:
+    from starling._frames.settings import engine_status
+
+    return _is_planned.get() and not engine_status()
+
+
+def _adjusts_tasks() -> bool:
+    """That also holds with the engine off, so that the setting never changes results. Each wrapper also checks its own
+    target, and calls the original method if that has changed."""
+    from starling._frames.settings import engine_status
+
+    return _has_clients and not engine_status()
+
+
+def _record_choice(
+    get_scheduler: Callable[..., Any],
+    get: Any = None,
+    scheduler: Any = None,
+    collections: Any = None,
+    *args: Any,
+    **kwargs: Any,
+) -> Any:
+    schedule = get_scheduler(get, scheduler, collections, *args, **kwargs)
+    _last_choice.set(None)
+    if is_starling(schedule) and isinstance(collections, list) and _should_intercept(collections):
+        if releases.schedules_expressions():
+            _last_choice.set(_SchedulerChoice(schedule, list(map(weakref.ref, collections))))
+        else:
+            _report_old_dask(collections)
+    return schedule
+
+
+def _report_old_dask(frames: list[Any]) -> None:
+    """Reports that the engine is unavailable, for Dask releases that have no `optimize` step to intercept."""
+    from starling._frames import compute
+    from starling._frames.settings import engine_status
+
+    if reason := engine_status():
+        compute.report_unavailable([frame.expr for frame in frames], reason)
+
+
+def _optimize_later(optimize: Callable[..., Any], finalize: Any, /, *args: Any, **kwargs: Any) -> Any:
+    if (choice := _last_choice.get()) is not None:
+        from starling._dask_compat.lowering import roots_of
+
+        _last_choice.set(None)
+        if choice.is_for(roots := roots_of(finalize)) and _can_wait(client_of(choice.schedule)):
+            return Unoptimized(roots)
+    return optimize(finalize, *args, **kwargs)
+
+
+class Unoptimized:
+    """The unoptimized expressions, which the patched `dask.compute` passes to the client in place of a graph."""
+
+    def __init__(self, roots: list[Any]) -> None:
+        self.roots = roots
+
+    def __dask_keys__(self) -> list[Any]:
+        return []
+
+    def compute(self, client: Client, sync: bool, options: Mapping[str, Any]) -> Any:
+        from starling._dask_compat.lowering import optimize_results
+        from starling._frames import compute
+
+        def compute_with_tasks(roots: list[Any]) -> Any:
+            return client.get(*optimize_results(roots), sync=sync, **options)
+
+        with _mark_planned():
+            if not sync:
+                return compute_with_tasks(self.roots)
+            run = functools.partial(compute.compute, client, self.roots, options, compute_with_tasks)
+            return run() if client._job is None else client._compute_frames(self.roots, run)
+
+
+@contextlib.contextmanager
+def rewritten(
+    client: Client | None, collections: list[Any], options: Mapping[str, Any], is_persisted: bool
+) -> Iterator[list[Any]]:
+    """Starts the SQL fragments, and yields equivalent collections, which must be submitted inside the `with` block."""
+    _last_choice.set(None)
+    if client is None or not _should_intercept(collections):
+        yield collections
+        return
+    from starling._frames import compute
+
+    with _mark_planned():
+        yield compute.rewrite(client, collections, options, is_persisted)
+
+
+def _persist(persist: Callable[..., Any], frame: Any, /, *args: Any, **options: Any) -> Any:
+    from dask.base import get_scheduler
+
+    client = client_of(get_scheduler(scheduler=options.get("scheduler")))
+    with rewritten(client, [frame], options, is_persisted=True) as (remainder,):
+        return persist(remainder, *args, **options)
+
+
+def _can_wait(client: Client | None) -> bool:
+    return client is not None and not client.asynchronous
+
+
+def _should_intercept(collections: list[Any]) -> bool:
+    frame = frame_class()
+    if _is_planned.get() or not collections or not all(isinstance(each, frame) for each in collections):
+        return False
+    # Only tasks record their files in a journal.
+    if any(type(each.expr).__name__ == "ToParquet" for each in collections) and find_resumable_client():
+        return False
+    # The samples from which Dask chooses divisions must come from its own partitions.
+    return not any(type(each.expr).__name__ == "RepartitionQuantiles" for each in collections) and _is_engine_enabled()
+
+
+def _is_engine_enabled() -> bool:
+    from starling._frames.settings import Mode, read_settings
+
+    return read_settings().mode is not Mode.OFF
+
+
+@contextlib.contextmanager
+def _mark_planned() -> Iterator[None]:
+    from starling._dask_compat.meta_cache import MetaCache
+
+    token, metas_token = _is_planned.set(True), _metas.set(MetaCache())
+    try:
+        yield
+    finally:
+        _metas.reset(metas_token)
+        _is_planned.reset(token)

@@ -1,0 +1,1 @@
+"""Gives each of Dask's expressions its SQL, or declines it."""

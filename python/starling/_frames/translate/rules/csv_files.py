@@ -1,0 +1,205 @@
+"""Lets the engine read plain, local CSV itself. That needs no Python, but gives no blocks. From pandas 3.1 on, it is
+faster than tasks only for a single column, about as fast for two, and saves their imports on the workers.
+
+The engine uses the types that Dask inferred, and fails wherever pandas might read another value. Tasks then take over.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import csv
+import functools
+import itertools
+import math
+import os
+import re
+import weakref
+from collections.abc import Sequence
+from typing import Any, Final
+
+import numpy as np
+import pandas as pd
+import pyarrow as pa
+from fsspec.implementations.local import LocalFileSystem
+from pandas.api.types import infer_dtype
+
+from starling._dask_compat.frames import CsvRead, csv_na_strings
+from starling._frames.checks import pandas_quirks
+from starling._frames.decline import Decline, require
+from starling._frames.dtypes import BOOL, FLOAT64, INT64, Kind, arrow_type, is_numpy
+from starling._frames.tasks.csv_tasks import csv_bytes
+from starling._frames.tasks.file_inspection import split_files
+from starling._frames.translate import operators
+from starling._frames.translate.column import Column
+from starling._frames.translate.frame import Frame
+from starling._frames.translate.translator import FileTable, Translator
+from starling._protocol.portable_functions import PortableFunction
+from starling._sql.arrow_exchange import CsvFiles
+
+_OPTIONS: Final = {
+    *("header", "sep", "delimiter", "dtype", "usecols", "parse_dates"),
+    *("na_values", "keep_default_na", "encoding", "engine", "low_memory"),
+}
+SMALL_CSV_BYTES: Final = 64 * 2**20
+"""Either reader parses this in less time than a new worker process takes to import dask.dataframe."""
+_TINY_BYTES: Final = 2**20
+"""Parsing this costs about as much as a task does in itself."""
+_SAMPLE_ROWS: Final = 20
+_ISO_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d([ T]\d\d:\d\d:\d\d(\.\d+)?)?")
+_LITERALS: Final = ("true", "TRUE", "false", "FALSE", "Inf", "INF", "infinity", "Infinity", "INFINITY")
+"""Words that change if pandas infers booleans or floats, and Dask converts those to strings."""
+
+_refused: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
+"""Dask's function for each `read_csv` whose shortcut has failed."""
+
+
+def add_shortcut(translate: Translator, read: CsvRead, frame: Frame, labels: Sequence[Any]) -> None:
+    """Offers the engine's reader for those columns of the scan that it supports, if it supports the files."""
+    with contextlib.suppress(Decline):
+        paths, delimiter, nulls = _require_plain_files(read), _require_delimiter(read), _require_nulls(read)
+        _require_same_files(translate, read)
+        names = _require_names(read.header, delimiter)
+        # With one column, a line of spaces is blank for pandas, and a value for the engine.
+        require(len(names) > 1, "CSV with one column")
+        rows, positions = _first_rows(paths[0], delimiter, len(names)), {name: i for i, name in enumerate(names)}
+        types, values = [pa.string()] * len(names), {}
+        for label, column in zip(labels, frame.columns, strict=True):
+            with contextlib.suppress(Decline):
+                if isinstance(column, Column) and (i := positions.get(label)) is not None:
+                    sample = [row[i] for row in rows if row[i] not in nulls]
+                    types[i], values[column.sql] = _field(f"field{i}", column, read, label, sample)
+        schema, table = pa.schema([(f"field{i}", it) for i, it in enumerate(types)]), translate.ctes.new_name("table")
+        source = CsvFiles(paths, schema, delimiter, nulls)
+        translate.tables[table] = FileTable(source, paths, len(paths) == len(read.blocks))
+        columns_max, on_failure = _columns_max(translate, read), functools.partial(_refused.add, read.function)
+        translate.ctes.add_shortcut(frame.relation, values, table, columns_max or len(names), on_failure)
+
+
+def _columns_max(translate: Translator, read: CsvRead) -> int | None:
+    """Up to this number of needed columns, the engine's reader is better than tasks. None if it always is."""
+    if not tasks_parse_faster(translate):
+        return None
+    nbytes = csv_bytes(read) if translate.estimates_speed else math.inf
+    return None if nbytes <= _TINY_BYTES else 2 if nbytes <= SMALL_CSV_BYTES else 1
+
+
+def tasks_parse_faster(translate: Translator) -> bool:
+    """True if that holds for many columns of large files."""
+    return not pandas_quirks.PARSES_CSV_SLOWLY and translate.inspector.can_run_tasks()
+
+
+def _require_plain_files(read: CsvRead) -> list[str]:
+    options, files = read.options, [block.file for block in read.blocks if block.is_first]
+    require(read.function not in _refused and read.has_all_blocks, "CSV that the engine has refused, or a part of it")
+    require(all(type(it.fs) is LocalFileSystem and not it.compression for it in files), "compressed or remote CSV")
+    require(
+        options.keys() <= _OPTIONS
+        and read.reader in (pd.read_csv, pd.read_table)
+        and options.get("header") in ("infer", 0)
+        and options.get("encoding") in (None, "utf-8", "utf8", "UTF-8")
+        and options.get("engine") in (None, "c"),
+        "read_csv with these options",
+    )
+    require(isinstance(read.sample.index, pd.RangeIndex), "CSV with more fields than names")
+    paths = [file.path for file in files]
+    require(len(set(paths)) == len(paths), "a file that is listed twice")
+    return paths
+
+
+def _require_delimiter(read: CsvRead) -> str:
+    delimiter = read.options.get("delimiter") or read.options.get("sep", "," if read.reader is pd.read_csv else "\t")
+    require(delimiter in tuple(",;|\t"), "this delimiter")
+    return str(delimiter)
+
+
+def _require_names(header: bytes, delimiter: str) -> list[str]:
+    try:
+        return list(pd.read_csv(pa.BufferReader(header), sep=delimiter).columns)
+    except ValueError:
+        raise Decline("a header that is not exactly the first line") from None
+
+
+def _require_nulls(read: CsvRead) -> list[str]:
+    extra = read.options.get("na_values")
+    extra = [] if extra is None else [extra] if isinstance(extra, str) else extra
+    # pandas matches a number in any spelling.
+    is_supported = isinstance(extra, (list, tuple, set)) and all(type(it) is str and not _is_number(it) for it in extra)
+    require(is_supported, "these na_values")
+    return sorted({*extra, *(csv_na_strings() if read.options.get("keep_default_na", True) else ())})
+
+
+def _is_number(text: str) -> bool:
+    try:
+        return not np.isnan(float(text))
+    except ValueError:
+        return False
+
+
+def _first_rows(path: str, delimiter: str, width: int) -> list[list[str]]:
+    """They show how the file spells its values, so that the engine does not start on what it would refuse at once."""
+    try:
+        with open(path, encoding="utf-8", newline="") as file:
+            rows = list(filter(None, itertools.islice(csv.reader(file, delimiter=delimiter), 1, _SAMPLE_ROWS)))
+    except (OSError, UnicodeError, csv.Error):
+        raise Decline("a file that the client cannot read") from None
+    require(all(len(row) == width for row in rows), "irregular CSV")
+    return rows
+
+
+def _field(name: str, column: Column, read: CsvRead, label: Any, sample: list[str]) -> tuple[pa.DataType, str]:
+    """The type as which the engine parses a field, and the SQL for the column."""
+    dtype, dtypes = column.dtype, read.options.get("dtype")
+    is_inferred = dtypes is None or (isinstance(dtypes, dict) and label not in dtypes)
+    if column.kind is Kind.STRING:
+        # Booleans with blanks and very large integers are objects too.
+        require(not is_inferred or infer_dtype(read.sample[label]) == "string", "objects")
+        return pa.string(), _without_literals(name) if is_inferred else name
+    if column.kind in (Kind.INTEGER, Kind.UNSIGNED) and not (is_numpy(dtype) and dtype == np.uint64):
+        value = Column(name, dtype)
+        return arrow_type(dtype), (operators.never_null(value) if is_numpy(dtype) else value).sql
+    if is_numpy(dtype) and dtype == BOOL:
+        has_digits = not is_inferred and sample[:1] in (["0"], ["1"])
+        number = f"CASE WHEN {name} IN (0, 1) THEN {name} END" if has_digits else f"CAST({name} AS BIGINT)"
+        return (
+            pa.int64() if has_digits else pa.bool_(),
+            f"({operators.never_null(Column(f'({number})', INT64)).sql} <> 0)",
+        )
+    if is_numpy(dtype) and column.kind is Kind.FLOAT:
+        return pa.float64(), name if dtype == FLOAT64 else f"CAST({name} AS REAL)"
+    require(str(dtype) == pandas_quirks.PARSED_TIME_DTYPE and all(map(_ISO_TIME.fullmatch, sample)), f"{dtype} in CSV")
+    return arrow_type(dtype), name
+
+
+def _without_literals(text: str) -> str:
+    """Fails for a number or a boolean. If a block has only such values, Dask gives `7.0` for `007`."""
+    refusal = f"CAST(CAST(concat({text}, ' is a literal among text') AS BIGINT) AS VARCHAR)"
+    words = ", ".join(f"'{word}'" for word in _LITERALS)
+    is_number = (
+        f"CASE WHEN {text} < ':' THEN TRY_CAST(btrim({text}) AS DOUBLE) IS NOT NULL ELSE {text} IN ({words}) END"
+    )
+    return f"(CASE WHEN {is_number} THEN {refusal} ELSE {text} END)"
+
+
+def _require_same_files(translate: Translator, read: CsvRead) -> None:
+    last_blocks = (block for block in read.blocks if block.is_last)
+    files = tuple((it.file.path, None if it.length is None else it.offset + it.length) for it in last_blocks)
+    calls = [(chunk, read.header) for chunk in split_files(files)]
+    for problem in translate.inspector.inspect((files, read.header), _find_problem, calls):
+        require(not problem, problem)
+
+
+@PortableFunction
+def _find_problem(files: Sequence[tuple[str, int | None]], header: bytes) -> str | None:
+    """Checks files, each with its size at the call of `read_csv`. Returns a reason to decline, or an empty string."""
+    try:
+        for path, nbytes in files:
+            with open(path, "rb", buffering=0) as file:
+                # Dask's tasks would read the old byte ranges, and the engine the whole file.
+                if nbytes is not None and os.fstat(file.fileno()).st_size != nbytes:
+                    return "a file that has changed since read_csv"
+                # pandas matches columns by name, and the engine by position.
+                if file.read(len(header)) != header:
+                    return "CSV files with different headers"
+    except OSError:
+        return None
+    return ""

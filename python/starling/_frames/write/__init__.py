@@ -1,0 +1,1 @@
+"""Plans and runs `to_parquet` on the engine."""

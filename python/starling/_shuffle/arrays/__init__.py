@@ -1,0 +1,1 @@
+"""Rechunks, shuffles and groupings of arrays as exchanges of a single pass."""

@@ -1,0 +1,180 @@
+"""The patches through which data frames, arrays and bags use exchanges while a client is open."""
+
+from __future__ import annotations
+
+import contextlib
+import contextvars
+import functools
+import inspect
+import math
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from starling._dask_compat import import_hooks, patching, releases
+from starling._shuffle import p2p
+
+if TYPE_CHECKING:
+    from starling._shuffle.arrays.groups import GroupSelector
+
+_T = TypeVar("_T")
+
+_FRAME_PATCHES: Final = {
+    "shuffle_layer": "tasks.shuffle_layer",
+    "shuffle_targets": "hashing.targets_task",
+    "lower_sort": "divisions.share_divisions",
+    "lower_set_partition": "divisions.share_divisions",
+    "parquet_task": "stale_files.write_task",
+    "parquet_barrier": "stale_files.barrier_layer",
+}
+"""The wrapper of each patch of dask.dataframe."""
+
+_indexed: Final[contextvars.ContextVar[Any]] = contextvars.ContextVar("indexed_array", default=None)
+"""The array that is being indexed or shuffled. Dask's function for the tasks gets only its name and chunks."""
+_selector: Final[contextvars.ContextVar[GroupSelector | None]] = contextvars.ContextVar("selector", default=None)
+"""Set while xarray selects the next group of a `groupby`."""
+_has_one_stage: Final = contextvars.ContextVar("has_one_stage", default=False)
+"""True while Dask rechunks without its threshold."""
+
+
+class _NeedsStagesError(Exception):
+    """A rechunk cannot use an exchange, and may have too many pieces for one stage of Dask's tasks."""
+
+
+def update(scheduler: object, has_clients: bool) -> None:
+    """Listens to the open clients."""
+    p2p.set_enabled(has_clients)
+    if has_clients:
+        _install()
+
+
+@functools.cache
+def _install() -> None:
+    """Wraps the functions, now or when their packages are imported."""
+    p2p.install()
+    import_hooks.after_import("dask.dataframe", _attach_to_frames)
+    patching.attach("rechunk", _rechunk_in_one_stage)
+    patching.attach("rechunk_stage", _rechunk_stage)
+    patching.attach("array_getitem", _index_array)
+    patching.attach("array_shuffle", _shuffle_array)
+    patching.attach("shuffle_tasks", _shuffle_tasks)
+    patching.attach("xarray_groups", _iterate_groups)
+    patching.attach("xarray_variable_groups", _iterate_groups)
+    patching.attach("bag_groupby", _group_bag_without_disk)
+    patching.attach("bag_groupby_tasks", _group_bag_in_one_stage)
+    patching.attach("bag_lazify", _keep_exchanges)
+
+
+@functools.cache
+def _attach_to_frames(_: object) -> None:
+    for key, wrapper in () if releases.why_unsupported() else _FRAME_PATCHES.items():
+        patching.attach_while(p2p.is_enabled, key, f"_shuffle.frames.{wrapper}")
+
+
+@contextlib.contextmanager
+def _set(variable: contextvars.ContextVar[_T], value: _T) -> Iterator[None]:
+    token = variable.set(value)
+    try:
+        yield
+    finally:
+        variable.reset(token)
+
+
+def _rechunk_in_one_stage(rechunk: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    if not p2p.is_enabled():
+        return rechunk(*args, **kwargs)
+    call = inspect.signature(rechunk).bind(*args, **kwargs)
+    if p2p.is_chosen("p2p", call.arguments.get("method"), p2p.RECHUNK_METHOD):
+        call.arguments["method"] = "tasks"
+    if not patching.find_problem("rechunk_stage"):
+        # Dask adds stages to limit the number of tasks for pieces. An exchange has no such tasks.
+        unlimited = call.arguments | {"threshold": math.inf}
+        with _set(_has_one_stage, True), contextlib.suppress(_NeedsStagesError):
+            return rechunk(**unlimited)
+    return rechunk(*call.args, **call.kwargs)
+
+
+def _rechunk_stage(by_dask: Callable[..., Any], array: Any, chunks: Any) -> Any:
+    if not p2p.is_enabled():
+        return by_dask(array, chunks)
+    from starling._shuffle.arrays.rechunk import rechunk
+
+    if (result := rechunk(array, chunks)) is NotImplemented and _has_one_stage.get():
+        raise _NeedsStagesError
+    return by_dask(array, chunks) if result is None or result is NotImplemented else result
+
+
+def _index_array(getitem: Callable[..., Any], array: Any, index: Any) -> Any:
+    if not p2p.is_enabled():
+        return getitem(array, index)
+    if (selector := _selector.get()) is not None:
+        with _set(_selector, None):
+            if (group := selector.select(array, index)) is not None:
+                return group
+    # To add an axis, Dask rewrites the tasks, which must then be its own.
+    adds_axis = isinstance(index, tuple) and any(item is None for item in index)
+    with _set(_indexed, None if adds_axis else array):
+        return getitem(array, index)
+
+
+def _shuffle_array(shuffle: Callable[..., Any], /, x: Any, *args: Any, **kwargs: Any) -> Any:
+    with _set(_indexed, x if p2p.is_enabled() else None):
+        return shuffle(x, *args, **kwargs)
+
+
+def _shuffle_tasks(
+    by_dask: Callable[..., Any], chunks: Any, indexer: Any, axis: int, in_name: str, out_name: str, token: str
+) -> Any:
+    if (array := _indexed.get()) is not None and 0 <= axis < len(chunks) and len(chunks[axis]) > 1:
+        from starling._shuffle.arrays import shuffle
+
+        # Dask validates the indexer and chooses the chunks. With an axis that has no blocks, it creates no tasks.
+        (sizes, _), _ = by_dask((chunks[axis], ()), indexer, 0, in_name, out_name, token)
+        if tasks := shuffle.shuffle_tasks(array, in_name, chunks, axis, indexer, sizes, out_name):
+            return (*chunks[:axis], sizes, *chunks[axis + 1 :]), tasks
+    return by_dask(chunks, indexer, axis, in_name, out_name, token)
+
+
+def _iterate_groups(iterate: Callable[..., Iterator[Any]], groupby: Any) -> Iterator[Any]:
+    groups = iterate(groupby)
+    return _share_exchanges(groups, groupby) if p2p.is_enabled() else groups
+
+
+def _share_exchanges(groups: Iterator[Any], groupby: Any) -> Iterator[Any]:
+    from starling._shuffle.arrays.groups import GroupSelector
+
+    selector = GroupSelector(groupby)
+    while True:
+        with _set(_selector, selector):
+            group = next(groups, None)
+        if group is None:
+            return
+        yield group
+
+
+def _group_bag_without_disk(
+    by_disk: Callable[..., Any], bag: Any, grouper: Any, npartitions: int | None = None, *args: Any, **kwargs: Any
+) -> Any:
+    if not p2p.is_enabled():
+        return by_disk(bag, grouper, npartitions, *args, **kwargs)
+    from starling._shuffle import bags
+
+    return bags.group_like_disk(bag, grouper, npartitions)
+
+
+def _group_bag_in_one_stage(by_dask: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    if not p2p.is_enabled():
+        return by_dask(*args, **kwargs)
+    from starling._shuffle import bags
+
+    call = inspect.signature(by_dask).bind(*args, **kwargs)
+    call.apply_defaults()
+    return bags.group_like_tasks(*call.args[:4])
+
+
+def _keep_exchanges(lazify: Callable[..., Any], graph: Any) -> Any:
+    """Dask rebuilds each task as an ordinary one, which a second optimization would fuse."""
+    if not p2p.is_enabled():
+        return lazify(graph)
+    from starling._dask_compat.exchange import bundle_of, writes_of
+
+    return lazify(graph) | {key: node for key, node in graph.items() if bundle_of(node) or writes_of(node)}
