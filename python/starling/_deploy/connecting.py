@@ -53,7 +53,7 @@ def configured_address() -> str | None:
 
 def is_refusal(error: Exception) -> bool:
     """True if a companion has failed to join for a reason that waiting for the scheduler does not remove."""
-    return classify(error).kind in (FailureKind.NO_SECRET, FailureKind.JOIN_REFUSED)
+    return classify(error).kind in (FailureKind.NO_SECRET, FailureKind.PORT_IN_USE, FailureKind.JOIN_REFUSED)
 
 
 def _loopback_address_in(scheduler_file: str | os.PathLike[str]) -> str | None:
