@@ -37,6 +37,8 @@ def run_plan(client: Client, plan: Plan) -> Done | UseTasks:
         while isinstance(outcome := _run_once(client, plan), Replan):
             logger.debug("the computation is planned again, since %s", outcome.reason.value)
             plan = _replan(plan, outcome.reason)
+        if isinstance(outcome, UseTasks):
+            logger.debug("tasks compute it, since %s", outcome.reason.value)
         return outcome
     finally:
         plan.request.findings.partitions.clear()
