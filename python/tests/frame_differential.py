@@ -153,8 +153,7 @@ class Trial:
             return Verdict("fell back", details=str(actual)) if counted["failed"] else Verdict("declined")
         if counted["native"] and (problem := self.wrong_values(actual)):
             is_shared = isinstance(expected, Observed) and not strict_difference(actual.comparable, expected.comparable)
-            # A wrong result of Dask may depend on the partitions, which tasks that take over read without fusing them.
-            if may_be_tasks and (is_shared or self.dask_differs()):
+            if is_shared and may_be_tasks:
                 return Verdict("fell back", details=problem)
             if not (is_shared and self.averages_large_integers()):
                 return Verdict("WRONG", "values, as in the tasks" if is_shared else "values", problem)

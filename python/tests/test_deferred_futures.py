@@ -164,6 +164,16 @@ def test_tasks_take_over_if_the_cluster_must_know_the_futures(client, sales, eng
     client.unpublish_dataset("totals")
 
 
+def test_tasks_that_take_over_fuse_files_as_dask_does(engine, tmp_path):
+    # The minimum of integers is a float if a partition is empty, as the first file is without fusion.
+    dd.from_pandas(SALES.assign(a=0, b=0, c=0), 4).to_parquet(tmp_path, compute_kwargs={"scheduler": "sync"})
+    rows = dd.read_parquet(tmp_path)
+    least = rows[rows.price > 15][["item"]].min()
+    starling.fire_and_forget(stored := least.persist())
+    assert not engine.finished_plans
+    assert_series_equal(stored.compute(), least.compute(scheduler="sync"))
+
+
 @pytest.mark.parametrize("limit", ["_BUFFERED_CALLS_MAX", "_BUFFERED_BYTES_MAX", "DEFERRALS_MAX"])
 def test_tasks_take_over_at_each_limit(client, totals, engine, monkeypatch, limit):
     monkeypatch.setattr(deferral, limit, 0)

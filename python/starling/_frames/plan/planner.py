@@ -124,7 +124,9 @@ class Plan:
 
     def remainder(self, results: dict[str, Expr]) -> list[Expr]:
         """The expressions left for Python tasks: the roots, with each fragment replaced by its result."""
-        return substitute(self.roots, pin_reads(walk(fragment.expr for fragment in self.fragments.values())) | results)
+        # Unless the optimizer has run, it has yet to choose how files are fused.
+        shared = walk(fragment.expr for fragment in self.fragments.values()) if self.request.is_optimized else ()
+        return substitute(self.roots, pin_reads(shared) | results)
 
 
 def make_plan(request: PlanRequest) -> Plan:
