@@ -17,10 +17,12 @@ mod node_config;
 mod order_tests;
 
 pub use data_dir::DataDir;
+#[cfg(feature = "entities")]
+pub use node::entities::{admin_of, recover, restore};
 #[doc(hidden)]
 pub use node::raise_open_files;
 pub use node::spawning::ActorDef;
-pub use node::{Node, NodeHandle};
+pub use node::{Node, NodeHandle, NotReady, UnsafeToStop};
 pub use node_config::{MeshOptions, NodeConfig, NodeRole, RecordConfig, Stopped};
 pub use starling_client::{
     AccessControl, AccessError, ActorEnv, ActorsError, BoxError, Cluster, ClusterError, Confirmation, ConnectOptions,

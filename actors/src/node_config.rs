@@ -92,6 +92,11 @@ pub struct MeshOptions {
     pub(crate) cluster: Option<ClusterLabel>,
     pub(crate) joined_by_file: Option<JoinedByFile>,
     pub(crate) is_stealing_disabled: bool,
+    pub(crate) bootstraps_together: bool,
+    #[cfg(feature = "entities")]
+    pub(crate) entity_resources: starling_entities::embed::Resources,
+    #[cfg(feature = "entities")]
+    pub(crate) hosts_no_entities: bool,
     /// The limit, and the worker's share of it in bytes.
     pub(crate) shared_limit: Option<(SharedLimit, u64)>,
 }
@@ -109,6 +114,32 @@ impl MeshOptions {
     #[must_use]
     pub fn death_timeout(mut self, timeout: Duration) -> MeshOptions {
         self.death_timeout = Some(timeout);
+        self
+    }
+
+    /// Lets all nodes have the same configuration, in which [`NodeConfig::join`] lists the nodes that start the cluster,
+    /// this one included. They found it once all of them answer and none has a cluster's state. So a node that has lost
+    /// its disk never founds a second one. A node that is not listed, or may not lead, only joins.
+    #[must_use]
+    pub fn bootstrap_together(mut self) -> MeshOptions {
+        self.bootstraps_together = true;
+        self
+    }
+
+    /// Gives the handlers of entities a value, which they get by its type from `Context::resource`.
+    #[cfg(feature = "entities")]
+    #[must_use]
+    pub fn entity_resource<T: Send + Sync + 'static>(mut self, value: T) -> MeshOptions {
+        self.entity_resources.insert(value);
+        self
+    }
+
+    /// With `false`, the node calls entities but hosts none, as suits a script. By default, every role but `Scheduler`
+    /// hosts the program's types.
+    #[cfg(feature = "entities")]
+    #[must_use]
+    pub fn host_entities(mut self, is_host: bool) -> MeshOptions {
+        self.hosts_no_entities = !is_host;
         self
     }
 

@@ -238,11 +238,21 @@ function actorMetrics(state) {
   ];
 }
 
+function entities(state) {
+  const none = { hosts: [], undelivered_posts: 0, dead_letters: 0, table_bytes: 0, log_bytes: 0, lagging: [] };
+  if (Object.keys(state.jobs).length === 0) return none;
+  const load = { shards: 256, active: 12_000, bytes: 3 * MIB, handled: 480_000, failed: 7, stuck: 2 };
+  const cart = { type_name: "<i>cart</i>", hosted_version: 1, node: "alpha", version: 1, load };
+  const hosts = [cart, { ...cart, node: "beta", version: 2, load: { ...load, shards: 0, stuck: 0 } }, { ...cart, node: "gamma", load: null }];
+  return { hosts, undelivered_posts: 14, dead_letters: 3, table_bytes: 120 * MIB, log_bytes: 6 * MIB, lagging: ["gamma"] };
+}
+
 function answer(state, url) {
   const path = url.pathname.replace("/api/v1/", "");
   if (path === "overview") return state;
   if (path === "actors") return [{ name: "totals", type_name: "services::Total", node: "alpha", state: "running", restarts: 0, problem: null }];
   if (path === "actor-metrics") return actorMetrics(state);
+  if (path === "entities") return entities(state);
   if (path === "outputs") return Object.values(state.functions).map(({ name, nbytes, finished }) => ({ name, nbytes: Math.round(nbytes / 9), outputs: Math.round(finished / 9) }));
   if (path === "exchanges") return Object.values(state.functions).slice(0, 2).map(({ name, slowest }, at) => ({ task: slowest, name, sources: 200, partitions: 100, partitions_loaded: 100 - 60 * at, nbytes: (4000 - 2400 * at) * MIB, sent: (3000 - 1800 * at) * MIB, spilled: 2500 * MIB, largest: (400 - 355 * at) * MIB, median: 36 * MIB }));
   const hasJobs = Object.keys(state.jobs).length > 0;

@@ -262,6 +262,25 @@ export interface Actor {
   p99_us_max: number | null;
 }
 
+/** The entities of a cluster. */
+export interface Entities {
+  hosts: EntityHost[];
+  undelivered_posts: number;
+  dead_letters: number;
+  table_bytes: number;
+  log_bytes: number;
+  lagging: string[];
+}
+
+/** One type of entities on one node. An absent node has no load. */
+export interface EntityHost {
+  type_name: string;
+  hosted_version: number;
+  node: string;
+  version: number;
+  load: { shards: number; active: number; bytes: number; handled: number; failed: number; stuck: number } | null;
+}
+
 /** An error response. */
 export class ApiError extends Error {
   constructor(

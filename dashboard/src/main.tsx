@@ -7,6 +7,7 @@ import { signIn } from "./api";
 import { time } from "./format";
 import { connect, model, reportSignInError, start, subscribe } from "./model";
 import { ActorsPage } from "./pages/actors";
+import { EntitiesPage } from "./pages/entities";
 import { EventsPage } from "./pages/events";
 import { JobPage } from "./pages/job";
 import { MemoryPage } from "./pages/memory";
@@ -32,6 +33,7 @@ const PAGES: Page[] = [
   { path: "waiting", title: "Waiting", question: "Why is it slow or stuck?", show: WaitingPage },
   { path: "profile", title: "Profile", question: "What do the tasks spend their time on?", show: ProfilePage },
   { path: "actors", title: "Actors", question: "Do the actors keep up with their messages?", show: ActorsPage },
+  { path: "entities", title: "Entities", question: "Are the entities answering, and stored?", show: EntitiesPage },
   { path: "nodes", title: "Nodes", question: "Which machines are there, and which is the leader?", show: MeshPage },
   { path: "events", title: "Events", question: "What has happened?", show: EventsPage },
 ];

@@ -11,7 +11,7 @@ import { hintAt, newPage, show, until } from "./browser.js";
 import { startCluster } from "./cluster.js";
 
 const NAMES = ["alpha", "beta", "gamma"];
-const PAGES = ["", "tasks", "memory", "waiting", "profile", "actors", "nodes", "events"];
+const PAGES = ["", "tasks", "memory", "waiting", "profile", "actors", "entities", "nodes", "events"];
 const QUERY = "SELECT kind, sum(price) FROM sales GROUP BY kind ORDER BY kind";
 
 let cluster;

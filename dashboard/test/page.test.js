@@ -10,7 +10,7 @@ import { report } from "../mock/report.js";
 import { start } from "../mock/server.js";
 import { hintAt, newPage, open, openFile, show, until } from "./browser.js";
 
-const PAGES = ["", "tasks", "memory", "waiting", "profile", "actors", "nodes", "events", "job/1576326952"];
+const PAGES = ["", "tasks", "memory", "waiting", "profile", "actors", "entities", "nodes", "events", "job/1576326952"];
 
 for (const scenario of ["empty", "busy", "trouble", "leaderless"]) {
   test(`no page of the cluster "${scenario}" has an error`, async (context) => {
@@ -46,6 +46,13 @@ test("the actors are shown with their mailboxes, times and problems", async (con
   const { page } = await open(context, "busy", { path: "actors" });
   assert.match(await page.getByRole("row", { name: "mailer" }).innerText(), /3,900\s+412\s+840 ms\s+over 10 s\s+2\s+it panicked/);
   assert.match(await page.locator(".actor-problem").innerText(), /^<i>ledger<\/i> does not run: .*<i>gamma<\/i>/);
+});
+
+test("the entities are shown with their hosts, versions and problems", async (context) => {
+  const { page } = await open(context, "busy", { path: "entities" });
+  assert.match(await page.getByRole("row", { name: "alpha" }).innerText(), /<i>cart<\/i>\s+alpha\s+1\s+256\s+12,000.*480,000\s+7\s+2/s);
+  assert.match(await page.getByRole("row", { name: "beta" }).innerText(), /2, waits for the other nodes/);
+  assert.match(await page.locator("main").innerText(), /3 messages are set aside.*is behind: gamma/s);
 });
 
 test("a job is watched from its beginning to its end", async (context) => {

@@ -6,7 +6,7 @@
 #     deploy/kubernetes/issue-tickets
 #     kubectl exec starling-0 -- starling status --wait 3
 #
-# Replace `starling:0.1.0` with your image. Only the schedulers have the cluster's secret. Workers
+# Replace `starling:0.2.0` with your image. Only the schedulers have the cluster's secret. Workers
 # start once issue-tickets has stored their ticket.
 apiVersion: v1
 kind: ConfigMap
@@ -66,19 +66,12 @@ spec:
             matchLabels: {app.kubernetes.io/name: starling, app.kubernetes.io/component: scheduler}
       containers:
         - name: node
-          image: starling:0.1.0
-          # The first pod bootstraps the cluster, unless another node answers: then it has only lost its volume.
-          command:
-            - sh
-            - -c
-            - |
-              set -- --config /etc/starling/node.toml
-              if [ "$HOSTNAME" = starling-0 ] && [ -z "$(node status)" ]; then
-                set -- --config /dev/null --secret-file /run/secrets/starling/secret
-              fi
-              exec node --role scheduler --data-dir /var/lib/starling/data "$@"
+          image: starling:0.2.0
+          command: [node, --config, /etc/starling/node.toml]
+          # The three pods found the cluster together. One that has lost its volume only joins.
+          args: [--role, scheduler, --bootstrap-together, --data-dir, /var/lib/starling/data]
           ports: [{name: node, containerPort: 8786}, {name: dashboard, containerPort: 8787}]
-          # A scheduler is ready before it has a leader: the next pod starts only then, and both elect one.
+          # A scheduler is ready before it has a leader: the next pod starts only then.
           readinessProbe:
             tcpSocket: {port: node}
           livenessProbe:
@@ -148,7 +141,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: node
-          image: starling:0.1.0
+          image: starling:0.2.0
           # The process needs some headroom above --memory-limit. Keep --threads equal to the CPU request: without it, a
           # pod with no CPU limit takes a thread for each core of the host.
           args: [--role, worker, --threads, "2", --memory-limit, 6GiB, --config, /etc/starling/node.toml]

@@ -79,6 +79,7 @@ nav:
       - jobs.md
       - actors.md
       - entities.md
+      - operating-entities.md
       - coordination.md
       - from-dask.md
   - SQL and files:

@@ -51,6 +51,11 @@ def test_what_the_rust_program_stored_opens(sandbox: Sandbox) -> None:
     assert sandbox.run(RUST_PROGRAM, "check", address) == "all is there\n"
 
 
+@pytest.mark.parametrize("mode", ["flush", "callback", "burst"])
+def test_actors_that_wait_for_each_other_finish(sandbox: Sandbox, mode: str) -> None:
+    assert sandbox.run(RUST_PROGRAM.with_name("released-cycles"), mode) == "right\n"
+
+
 def test_the_program_with_entities_runs(sandbox: Sandbox) -> None:
     address = start_voters(sandbox)
     assert sandbox.run(ENTITIES_PROGRAM, "write", address) == "written\n"
@@ -60,6 +65,26 @@ def test_the_program_with_entities_runs(sandbox: Sandbox) -> None:
 def test_stored_entities_reminders_and_snapshots_open(sandbox: Sandbox) -> None:
     sandbox.run("tar", "--extract", "--file", RELEASES / "03682169/entities-data.tar.xz")
     assert sandbox.run(ENTITIES_PROGRAM, "check", start_voters(sandbox)) == "all is there\n"
+
+
+def test_an_operator_recovers_backs_up_and_restores_stored_entities(sandbox: Sandbox) -> None:
+    def start(name: str) -> list[str]:
+        return ["--join", sandbox.start(name, NODE, "--role", "scheduler", "--no-dashboard", "--data-dir", name)]
+
+    def read(join: list[str]) -> tuple[list[str], str]:
+        keys = [json.loads(line) for line in sandbox.run(NODE, "entities", "keys", "account", *join).splitlines()]
+        return keys, sandbox.run(NODE, "entities", "show", "account", keys[0], *join)
+
+    sandbox.run("tar", "--extract", "--file", RELEASES / "03682169/entities-data.tar.xz")
+    sandbox.run(NODE, "entities", "recover", "--data-dir", "b")
+    recovered = start("b")
+    keys, shown = read(recovered)
+    assert json.loads(shown)["version"] == 1
+    sandbox.run(NODE, "entities", "backup", "file", *recovered)
+    sandbox.run(NODE, "entities", "delete", "account", keys[0], *recovered)
+    assert read(recovered)[0] == keys[1:]
+    sandbox.run(NODE, "entities", "restore", "file", "--data-dir", "restored")
+    assert read(start("restored")) == (keys, shown)
 
 
 def test_the_python_programs_run(sandbox: Sandbox) -> None:

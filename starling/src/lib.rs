@@ -51,9 +51,9 @@ pub use starling_actors::blocking;
 pub use starling_actors::{AccessControl, AccessError, Confirmation, MemberProblem, RotateOptions, Rotation};
 pub use starling_actors::{
     Cluster, ClusterError, ConnectOptions, DataDir, DataError, DataReport, Detached, LocalOptions, MemberStatus,
-    MeshOptions, Node, NodeConfig, NodeError, NodeRole, NodeStatus, ProcessesError, Profile, ProfileError,
-    ProfileStack, QuorumStatus, RecordConfig, ReportError, ScatterOptions, SchedulerInfo, Scope, Stopped,
-    TaskRecording, TaskStream, WorkerVitals, coordination,
+    MeshOptions, Node, NodeConfig, NodeError, NodeHandle, NodeRole, NodeStatus, NotReady, ProcessesError, Profile,
+    ProfileError, ProfileStack, QuorumStatus, RecordConfig, ReportError, ScatterOptions, SchedulerInfo, Scope, Stopped,
+    TaskRecording, TaskStream, UnsafeToStop, WorkerVitals, coordination,
 };
 
 pub use starling_actors::{
@@ -175,9 +175,11 @@ pub use starling_core::wire::{JobSummary, KeptName};
 /// ```
 #[cfg(feature = "entities")]
 pub mod entities {
+    pub use starling_actors::{admin_of, recover, restore};
     pub use starling_entities::{
-        Accepts, Context, Durable, Entities, Entity, EntityError, EntityRef, EntityStats, Epoch, Handler, MessageId,
-        Registered, StoredState, Subscription, Topic,
+        Accepts, AdminError, Context, DeadLetter, Durable, Encoded, Entities, Entity, EntityAdmin, EntityError,
+        EntityHost, EntityLoad, EntityOverview, EntityRef, EntityStats, EntityTypeOverview, Epoch, Handler, MessageId,
+        Registered, StoredEntity, StoredState, Subscription, TestEntities, Topic,
     };
 }
 #[cfg(feature = "entities")]

@@ -58,5 +58,5 @@ fn stored_label(directory: &Path) -> Option<String> {
 }
 
 pub(super) fn has_state(directory: &Path) -> bool {
-    directory.join("quorum").exists()
+    directory.join(super::QUORUM_DIRECTORY).exists()
 }

@@ -73,6 +73,8 @@ pub(crate) const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const NUMBERED_DIRS_MAX: u32 = 256;
 /// The name of the locked file. Its modification time is that of the last start with a quorum.
 const LOCK_FILE: &str = "lock";
+/// The name of the directory with the files of the quorum.
+pub(crate) const QUORUM_DIRECTORY: &str = "quorum";
 /// The name of the file with the node's key pair.
 const IDENTITY_FILE: &str = "identity";
 
@@ -120,10 +122,7 @@ fn claim(
 ) -> Result<ClaimedDirectory, DataError> {
     let candidates = directory.candidates(cluster, running);
     match directory {
-        DataDir::At(path) => {
-            let path = candidates.first().unwrap_or(path);
-            open_claimed(path, lock(path)?)
-        }
+        DataDir::At(path) => claim_at(candidates.first().unwrap_or(path)),
         DataDir::FirstFree(base) => {
             let mut last_error = DataError::InUse(base.clone());
             let machine = machine::name();
@@ -142,7 +141,17 @@ fn claim(
     }
 }
 
+/// Claims this very directory, and creates it if it does not exist.
+pub(crate) fn claim_at(directory: &Path) -> Result<ClaimedDirectory, DataError> {
+    open_claimed(directory, lock(directory)?)
+}
+
 fn open_claimed(directory: &Path, lock: File) -> Result<ClaimedDirectory, DataError> {
+    // A voter that has forgotten its votes and its log must not take part under its old id.
+    if !cluster::has_state(directory) && !peers::read(directory).is_empty() {
+        tracing::warn!(directory = %directory.display(), "the quorum's files are gone, so this node starts as a new one");
+        let _ = std::fs::remove_file(directory.join(IDENTITY_FILE));
+    }
     Ok(ClaimedDirectory { keypair: identity(directory)?, path: directory.to_owned(), lock })
 }
 

@@ -68,6 +68,12 @@ pub(crate) fn read(directory: &Path) -> Vec<Member> {
     })
 }
 
+/// Removes the peers of a cluster that the directory has left.
+#[cfg(feature = "entities")]
+pub(crate) fn forget(directory: &Path) -> io::Result<()> {
+    write(directory, &[])
+}
+
 pub(super) fn decode(bytes: &[u8]) -> Option<Vec<Member>> {
     let content = serde_json::from_slice::<PeersFile>(bytes).ok().filter(|content| content.format == FORMAT)?;
     Some(content.peers.into_iter().filter_map(SavedPeer::into_member).take(PEERS_MAX).collect())

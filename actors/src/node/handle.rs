@@ -7,6 +7,7 @@ use starling_core::ids::NodeId;
 use starling_runtime::mesh::Mesh;
 
 use super::quorum_member::QuorumMember;
+use super::{NotReady, UnsafeToStop};
 use starling_client::Cluster;
 use starling_client::ClusterError;
 use starling_client::NodeClient;
@@ -37,6 +38,31 @@ impl NodeHandle {
     /// As [`Node::status`](super::Node::status).
     pub fn status(&self) -> NodeStatus {
         super::status::gather(&self.mesh, self.node_client.name(), &self.leaders, self.quorum_member.as_ref(), None)
+    }
+
+    pub(super) fn has_leader(&self) -> bool {
+        let leader = super::status::known_leader(&self.leaders, self.quorum_member.as_ref());
+        leader.is_some_and(|(_, leader)| self.mesh.member(leader).is_some())
+    }
+
+    /// As [`Node::check_ready`](super::Node::check_ready).
+    ///
+    /// # Errors
+    /// The reason why the node is not ready.
+    pub fn check_ready(&self) -> Result<(), NotReady> {
+        match self.quorum_member.as_ref().filter(|member| !member.is_surplus()) {
+            Some(member) if self.has_leader() => member.check_ready(),
+            None if self.leaders.known().is_some_and(|(_, leader)| self.mesh.member(leader).is_some()) => Ok(()),
+            _ => Err(NotReady::NoLeader),
+        }
+    }
+
+    /// As [`Node::check_safe_to_stop`](super::Node::check_safe_to_stop).
+    ///
+    /// # Errors
+    /// The reason why the cluster needs the node.
+    pub fn check_safe_to_stop(&self) -> Result<(), UnsafeToStop> {
+        self.quorum_member.as_ref().map_or(Ok(()), QuorumMember::check_safe_to_stop)
     }
 
     /// The last warnings and errors of these nodes, with the time that each took to answer. Does not need a leader.

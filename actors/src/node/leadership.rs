@@ -71,6 +71,7 @@ impl Leadership {
             if previous.voters != view.voters {
                 self.quorum_member.report_candidates();
             }
+            self.leaders.bind(Some(view.founded).filter(|founded| view.is_bound && *founded != Term::default()));
             if let Some((term, leader)) = self.quorum_member.leader() {
                 self.leaders.observe_leader(term, leader);
             }

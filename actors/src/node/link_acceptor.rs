@@ -178,10 +178,22 @@ impl LinkAcceptor {
             }
             #[cfg(feature = "entities")]
             (Ok(Hello::EntitySession), Some(inboxes)) if let Some(entities) = &self.entities => {
-                let term = inboxes.term.borrow().unwrap_or_default();
-                return super::entities::serve_session(entities, link, term).await;
+                let (term, peer) = (inboxes.term.borrow().unwrap_or_default(), link.peer);
+                return super::entities::welcome(link, term).await.map_or((), |it| entities.serve_session(peer, it));
             }
-            (Ok(Hello::EntitySession), Some(_)) => LinkRefusal::KeepsNothing(format!(
+            #[cfg(feature = "entities")]
+            (Ok(Hello::EntityAdmin), Some(inboxes)) if let Some(entities) = &self.entities => {
+                let term = inboxes.term.borrow().unwrap_or_default();
+                return super::entities::welcome(link, term).await.map_or((), |it| entities.serve_admin(it));
+            }
+            (Ok(Hello::EntityOverview), _) => {
+                #[cfg(feature = "entities")]
+                let overview = || self.entities.as_ref()?.overview();
+                #[cfg(not(feature = "entities"))]
+                let overview = || None::<starling_core::protocol::EntityOverview>;
+                return question::answer(link, async { overview() }).await;
+            }
+            (Ok(Hello::EntitySession | Hello::EntityAdmin), Some(_)) => LinkRefusal::KeepsNothing(format!(
                 "the leader {:?} was built without the feature `entities`: every node that may lead needs it",
                 self.name
             )),

@@ -11,9 +11,10 @@ mod default_directory;
 mod directory_actor;
 mod draining;
 #[cfg(feature = "entities")]
-mod entities;
+pub(crate) mod entities;
 mod execution_counters;
 mod failure_bursts;
+mod founding;
 mod handle;
 mod join_retries;
 mod leader_term;
@@ -23,6 +24,7 @@ mod link_acceptor;
 mod mesh_transport;
 mod profiler;
 mod quorum_member;
+mod readiness;
 mod registry_actor;
 mod scheduler_actor;
 mod served_store;
@@ -52,13 +54,14 @@ use starling_runtime::inbox::Inbox;
 use starling_runtime::mesh::{Mesh, Multiaddr};
 use starling_runtime::store::Store;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
 use self::actor_host::ActorHost;
 pub use self::handle::NodeHandle;
 pub use self::limits::raise_open_files;
 use self::quorum_member::QuorumMember;
+pub use self::readiness::{NotReady, UnsafeToStop};
 use self::registry_actor::Locations;
 use self::snapshots::SnapshotServer;
 use self::spawning::Spawner;
@@ -118,6 +121,8 @@ struct NodeParts {
     leaders: Leaders,
     stopped: watch::Receiver<Option<Stopped>>,
     tasks: Vec<JoinHandle<()>>,
+    /// The tasks that found the cluster, or look for a second one.
+    _founding: JoinSet<()>,
     /// The task that keeps the worker registered.
     registration_task: Option<JoinHandle<()>>,
     /// The handle for retiring the worker; `None` if the node has no worker.
@@ -182,8 +187,25 @@ impl Node {
 
     /// True if this node knows a leader that is still a member of the mesh.
     pub fn has_leader(&self) -> bool {
-        let NodeParts { mesh, leaders, quorum_member, .. } = self.parts();
-        status::known_leader(leaders, quorum_member.as_ref()).is_some_and(|(_, leader)| mesh.member(leader).is_some())
+        self.handle().has_leader()
+    }
+
+    /// Succeeds once this node can take the place of another: it has a leader, and if it may lead, the cluster's state
+    /// and any vote that it is due to get. From then on it fails only without a leader. Use it in a readiness probe.
+    ///
+    /// # Errors
+    /// The reason why the node is not ready.
+    pub fn check_ready(&self) -> Result<(), NotReady> {
+        self.handle().check_ready()
+    }
+
+    /// Succeeds if the cluster keeps a majority of voters with all its state when this node [shuts down](Node::shutdown)
+    /// now.
+    ///
+    /// # Errors
+    /// The reason why the cluster needs the node.
+    pub fn check_safe_to_stop(&self) -> Result<(), UnsafeToStop> {
+        self.handle().check_safe_to_stop()
     }
 
     /// The data directory from which this node has resumed, and the cluster's state as far as the node knows it now.
@@ -344,7 +366,8 @@ impl Node {
         }
     }
 
-    /// Notifies the other nodes that this node is leaving, and stops it.
+    /// Notifies the other nodes that this node is leaving, and stops it. A voter first hands its vote to a learner, for
+    /// which it waits up to 20 seconds. If there is none, a node that stores entities logs what is at risk.
     pub async fn shutdown(self) {
         self.leave().await;
     }
@@ -364,6 +387,7 @@ impl NodeParts {
         self.entities.service.leave().await;
         tokio::join!(self.spawner.leave(), self.snapshots.flush_hosts());
         if let Some(quorum_member) = &self.quorum_member {
+            quorum_member.hand_over().await;
             quorum_member.quorum.clone().shutdown().await;
         }
         #[cfg(feature = "entities")]

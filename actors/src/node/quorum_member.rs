@@ -2,8 +2,10 @@
 //! next start.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -14,18 +16,20 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::mesh_transport::MeshTransport;
+use super::readiness::{self, NotReady, UnsafeToStop};
+use crate::data_dir::QUORUM_DIRECTORY;
 use crate::data_dir::peers::{self, PEERS_MAX};
 use crate::node_config::NodeRole;
 use starling_link::Leaders;
 use starling_link::background::spawn;
 
-/// The file with the state of entities, in the data directory.
-#[cfg(feature = "entities")]
-const ENTITIES_FILE: &str = "quorum/entities.redb";
 /// The maximum number of candidates reported to the quorum.
 const CANDIDATES_MAX: usize = 16;
 /// The longest time that a starting node waits for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest time that a leaving voter waits for a learner to catch up, with and without entities to copy.
+const TABLE_HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The largest number of possible voters that the node remembers.
 const SEEN_CANDIDATES_MAX: usize = 1_024;
 
@@ -40,6 +44,11 @@ pub(crate) struct QuorumMember {
     former_peers: Arc<Mutex<Vec<Member>>>,
     /// The peers that the data directory keeps for the next start.
     peers: watch::Sender<Vec<Member>>,
+    /// The number of voters that the cluster has when it is complete, and the most that it may have.
+    voters: RangeInclusive<usize>,
+    /// The cluster in which the node has been ready.
+    ready_in: Arc<Mutex<Option<Term>>>,
+    has_handed_over: Arc<AtomicBool>,
 }
 
 impl QuorumMember {
@@ -47,16 +56,16 @@ impl QuorumMember {
     pub(crate) async fn start(
         mesh: &Mesh,
         data: Option<&Path>,
-        voters_max: usize,
+        voters: RangeInclusive<usize>,
         local_member: &Member,
         saved_peers: Vec<Member>,
     ) -> Result<QuorumMember, QuorumError> {
         let config = QuorumConfig {
-            data: data.map(|data| data.join("quorum")),
+            data: data.map(|data| data.join(QUORUM_DIRECTORY)),
             rank: rank_of(local_member),
-            voters_max,
+            voters_max: *voters.end(),
             #[cfg(feature = "entities")]
-            table: data.map(|data| Arc::new(starling_entities::embed::RedbStorage::new(data.join(ENTITIES_FILE))) as _),
+            table: data.map(|data| super::entities::storage_in(&data.join(QUORUM_DIRECTORY))),
             ..QuorumConfig::new(mesh.node())
         };
         let quorum = Quorum::start(config, Arc::new(MeshTransport::new(mesh.clone()))).await?;
@@ -73,19 +82,22 @@ impl QuorumMember {
             seen_candidates: Arc::new(Mutex::new(seen_candidates)),
             former_peers,
             peers,
+            voters,
+            ready_in: Arc::default(),
+            has_handed_over: Arc::default(),
         };
         quorum_member.report_candidates();
         Ok(quorum_member)
     }
 
     /// Bootstraps a new cluster, or waits for a leader of the joined or resumed cluster. The wait is bounded, because
-    /// other nodes may have to be started first. A node with saved peers never bootstraps, since their cluster may
-    /// still exist.
+    /// other nodes may have to be started first. It bootstraps only if `may_bootstrap`: a node with saved peers
+    /// must not, since their cluster may still exist.
     pub(crate) async fn bootstrap_or_await_leader(
         &self,
         role: NodeRole,
         is_alone: bool,
-        had_peers: bool,
+        may_bootstrap: bool,
         leaders: &Leaders,
         mut local_term: watch::Receiver<Option<Term>>,
     ) -> Result<(), QuorumError> {
@@ -94,7 +106,7 @@ impl QuorumMember {
             other_members.into_iter().any(|member| matches!(member.info.role, Role::Scheduler | Role::Auto));
         // A pinned scheduler may join a mesh that has lost its scheduler.
         let should_bootstrap =
-            self.quorum.is_new() && !had_peers && (is_alone || role == NodeRole::Scheduler && !has_other_candidates);
+            self.quorum.is_new() && may_bootstrap && (is_alone || role == NodeRole::Scheduler && !has_other_candidates);
         if should_bootstrap {
             self.quorum.bootstrap().await?;
         }
@@ -105,11 +117,75 @@ impl QuorumMember {
             }
         };
         if timeout(LEADER_TIMEOUT, has_leader).await.is_err() {
-            tracing::warn!(
-                "nobody leads yet: start more of the cluster's voters, or give another --data-dir for a new cluster"
-            );
+            let may_start_anew = !self.quorum.is_new() && !self.quorum.view().borrow().has_table;
+            let alternative = if may_start_anew { ", or give another --data-dir for a new cluster" } else { "" };
+            tracing::warn!("nobody leads yet: start more of the cluster's voters{alternative}");
         }
         Ok(())
+    }
+
+    /// Returns whether the quorum has no room for this node, which then only follows it from outside.
+    pub(crate) fn is_surplus(&self) -> bool {
+        let may_lead = |member: &Member| matches!(member.info.role, Role::Scheduler | Role::Auto);
+        self.quorum.view().borrow().leader.is_none()
+            && self.mesh.members().into_iter().filter(may_lead).count() > CANDIDATES_MAX
+    }
+
+    pub(crate) fn check_ready(&self) -> Result<(), NotReady> {
+        let (view, mut ready_in) = (self.quorum.view().borrow().clone(), self.ready_in.lock());
+        if *ready_in != Some(view.founded) {
+            readiness::check_ready(&view, self.mesh.node(), *self.voters.start(), *self.voters.end())?;
+            *ready_in = Some(view.founded).filter(|term| *term != Term::default());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn check_safe_to_stop(&self) -> Result<(), UnsafeToStop> {
+        let (node, view) = (self.mesh.node(), self.quorum.view().borrow().clone());
+        let is_pinned = |node| self.mesh.member(node).is_some_and(|member| member.info.role == Role::Scheduler);
+        let is_up = |other| self.mesh.member(other).is_some();
+        readiness::check_safe_to_stop(&view, node, is_up, |other| is_pinned(other) || !is_pinned(node))
+    }
+
+    /// Hands this node's vote to a learner, or says what is at risk. Only the first call has an effect.
+    pub(crate) async fn hand_over(&self) {
+        let view = self.quorum.view().borrow().clone();
+        let time_limit = if view.has_table { TABLE_HANDOVER_TIMEOUT } else { HANDOVER_TIMEOUT };
+        if self.has_handed_over.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let has_no_vote = self.quorum.hand_over(time_limit).await;
+        if has_no_vote && view.has_table && view.leader.is_none() {
+            tracing::warn!(
+                "nobody leads: keep this node's data directory, which may have the last copy of the entities"
+            );
+        }
+        if has_no_vote || !view.has_table {
+            return;
+        }
+        let view = self.quorum.view().borrow().clone();
+        let remains = readiness::check_safe_to_stop(
+            &view,
+            self.mesh.node(),
+            |other| self.mesh.member(other).is_some(),
+            |_| false,
+        );
+        let risk = match remains {
+            _ if view.voters.len() == 1 => {
+                "entities answer again when it is back, and all are lost without its data directory"
+            }
+            Ok(()) => "the cluster survives one loss less until it is back or replaced",
+            Err(_) => {
+                "entities answer again when a majority of the voters is back; without their data directories, the cluster \
+                 must be recovered from another one, and may lose its last changes"
+            }
+        };
+        tracing::warn!("no other node has taken this node's vote: {risk}");
+    }
+
+    /// The peers that are kept for the next start, the voters first.
+    pub(crate) fn saved_peers(&self) -> Vec<Member> {
+        self.peers.borrow().clone()
     }
 
     /// Reports the nodes that could vote to the quorum.

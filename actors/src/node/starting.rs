@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use starling_core::directory::NodeInfo;
 use starling_core::scheduler;
 use starling_core::wire::WorkerInfo;
@@ -17,7 +18,7 @@ use starling_runtime::spans::Spans;
 use starling_runtime::store::Store;
 use starling_runtime::task::Tasks;
 use tokio::sync::{Notify, mpsc, watch};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
 use super::actor_host::ActorHost;
@@ -38,7 +39,7 @@ use super::ticket_expiry::watch_ticket_validity;
 use super::vitals::VitalsServer;
 use super::worker_actor::WorkerActor;
 use super::worker_loop::{RegisteredLink, WorkerLoop};
-use super::{Node, NodeParts, RetirementHandle, default_directory, limits, worker_actor};
+use super::{Node, NodeParts, RetirementHandle, default_directory, founding, limits, worker_actor};
 use crate::data_dir::{ClaimedDirectory, peers};
 use crate::node_config::{MeshOptions, NTHREADS_MAX, NodeConfig, NodeRole, Stopped};
 use starling_client::NodeClient;
@@ -69,7 +70,10 @@ impl Node {
         if config.role == NodeRole::Joining && config.secret.as_ref().is_some_and(|secret| secret.ticket().is_some()) {
             config.role = NodeRole::Worker;
         }
-        if config.role == NodeRole::Worker && config.join.is_empty() {
+        if config.role == NodeRole::Joining && options.bootstraps_together {
+            config.role = NodeRole::Auto;
+        }
+        if (config.role == NodeRole::Worker || options.bootstraps_together) && config.join.is_empty() {
             return Err(NodeError::NoJoin);
         }
         limits::raise_open_files();
@@ -192,12 +196,19 @@ impl Startup {
         #[cfg(feature = "entities")]
         let entities = {
             let quorum = self.quorum_member.as_ref().map(|member| member.quorum.clone());
-            let entities = super::entities::NodeEntities::start(&self.mesh, &self.leaders, self.config.role, quorum);
+            let entities = super::entities::NodeEntities::start(
+                &self.mesh,
+                &self.leaders,
+                self.config.role,
+                &self.options,
+                quorum,
+            );
             self.entities = Some(entities.service.clone());
             entities
         };
         // This comes before joining, because other nodes may open links immediately.
         self.accept_links(events, &node_client, &snapshots);
+        let founding = self.start_founding();
         self.join_cluster().await?;
         let (stop, stopped) = watch::channel(None);
         let (registration_task, retirement) = if self.config.role.runs_tasks() {
@@ -232,6 +243,7 @@ impl Startup {
             leaders: self.leaders,
             stopped,
             tasks: self.tasks,
+            _founding: founding,
             registration_task,
             retirement,
         };
@@ -271,7 +283,8 @@ impl Startup {
             claimed.reserve_for(cluster);
         }
         let data = self.claimed.as_ref().map(|claimed| claimed.path.as_path());
-        let member = QuorumMember::start(&self.mesh, data, self.config.voters, &local_member, saved_peers).await?;
+        let voters = if self.options.bootstraps_together { self.config.join.len() } else { 1 }..=self.config.voters;
+        let member = QuorumMember::start(&self.mesh, data, voters, &local_member, saved_peers).await?;
         if let Some((claimed, _)) = default_dir {
             self.tasks
                 .push(spawn(default_directory::record_bootstrap_time(claimed.path.clone(), member.quorum.clone())));
@@ -341,14 +354,38 @@ impl Startup {
         self.tasks.push(spawn(async move { actors.look_after().await }));
     }
 
+    /// Starts the tasks of [`founding`], on a node that can lead. They end with the set.
+    fn start_founding(&self) -> JoinSet<()> {
+        let mut tasks = JoinSet::new();
+        let Some(member) = &self.quorum_member else { return tasks };
+        if self.options.bootstraps_together {
+            tasks.spawn(founding::bootstrap_together(
+                self.mesh.clone(),
+                member.quorum.clone(),
+                self.config.join.clone(),
+            ));
+        }
+        #[cfg(feature = "entities")]
+        let has_durable_types = self.entities.as_ref().is_some_and(|entities| entities.has_durable_types());
+        #[cfg(not(feature = "entities"))]
+        let has_durable_types = false;
+        tasks.spawn(founding::dial_lost_members(
+            self.mesh.clone(),
+            member.clone(),
+            self.config.join.clone(),
+            has_durable_types,
+        ));
+        tasks
+    }
+
     /// Joins the mesh, unless the node already has. A node that can lead then bootstraps a cluster or awaits a leader.
     async fn join_cluster(&mut self) -> Result<(), NodeError> {
         if self.joined.is_none() {
-            let is_new = self.quorum_member.as_ref().is_none_or(|member| member.quorum.is_new());
-            self.joined = if is_new {
+            let needs_others = |member: &QuorumMember| member.quorum.is_new() && !self.options.bootstraps_together;
+            self.joined = if self.quorum_member.as_ref().is_none_or(needs_others) {
                 self.join_with_retries().await?
             } else {
-                // This node has belonged to a cluster before, whose other nodes may be restarting too.
+                // The other nodes of its cluster may be starting too.
                 join_any(&self.mesh, &self.config.join).await.unwrap_or_else(|error| {
                     tracing::warn!(%error, "no address answered; waiting for other nodes");
                     None
@@ -360,7 +397,7 @@ impl Startup {
                 .bootstrap_or_await_leader(
                     self.config.role,
                     self.joined.is_none(),
-                    self.had_peers,
+                    !self.had_peers && !self.options.bootstraps_together,
                     &self.leaders,
                     inboxes.term,
                 )
@@ -388,6 +425,7 @@ impl Startup {
             inbox,
             registered,
             retired,
+            before_leaving: self.before_leaving(),
             info: worker_info(&self.config, &self.options, &self.mesh),
             mesh: self.mesh.clone(),
             leaders: self.leaders.clone(),
@@ -397,6 +435,27 @@ impl Startup {
         };
         node_client.set_worker_info(&worker.info);
         Ok((worker, retirement))
+    }
+
+    /// Hands over the node's entities and its vote.
+    fn before_leaving(&self) -> Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync> {
+        #[cfg(feature = "entities")]
+        let entities = self.entities.clone();
+        let member = self.quorum_member.clone();
+        Box::new(move || {
+            #[cfg(feature = "entities")]
+            let entities = entities.clone();
+            let member = member.clone();
+            Box::pin(async move {
+                #[cfg(feature = "entities")]
+                if let Some(entities) = entities {
+                    entities.leave().await;
+                }
+                if let Some(member) = member {
+                    member.hand_over().await;
+                }
+            })
+        })
     }
 
     /// Registers the worker for the first time. `None` if a node that can lead has found no scheduler yet.

@@ -34,14 +34,19 @@ pub(super) fn gather(
     let members = mesh.members();
     let quorum = quorum_member.map(|quorum_member| {
         let view = quorum_member.quorum.view().borrow().clone();
-        let votes = |node: &NodeId| voting.is_none_or(|voting| voting.contains(node));
+        // A voter that is still copying entities would stall their commits, if it were needed.
+        let is_behind = |node: &NodeId| view.has_table && view.lagging.contains(node);
+        let votes = |node: &NodeId| voting.is_none_or(|voting| voting.contains(node)) && !is_behind(node);
+        // A node that is being promoted or demoted counts as what it was.
+        let all = view.voters.iter().chain(&view.learners);
+        let learners = all.filter(|node| !view.settled_voters.contains(node)).copied().collect::<BTreeSet<_>>();
         let is_unavailable = |node: &&NodeId| !votes(node) || !members.iter().any(|member| member.node == **node);
-        let away = view.voters.iter().filter(is_unavailable).filter_map(|node| quorum_member.last_seen(*node));
+        let away = view.settled_voters.iter().filter(is_unavailable).filter_map(|node| quorum_member.last_seen(*node));
         QuorumStatus {
             has_quorum: view.has_quorum,
             away: away.map(member_status).collect(),
-            voters: view.voters,
-            learners: view.learners,
+            voters: view.settled_voters,
+            learners: learners.into_iter().collect(),
             problem: view.problem,
         }
     });

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use starling_core::ids::Term;
 use starling_core::wire::{PROTOCOL_VERSION, WorkerInfo};
 use starling_runtime::inbox::Inbox;
@@ -50,6 +51,8 @@ pub(crate) struct WorkerLoop {
     pub(crate) registered: watch::Sender<bool>,
     /// Notified when the scheduler has retired the worker.
     pub(crate) retired: Arc<Notify>,
+    /// What a retired worker does before it leaves the mesh.
+    pub(crate) before_leaving: Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>,
 }
 
 /// A link on which a worker is registered, with its term.
@@ -114,6 +117,7 @@ impl WorkerLoop {
             refusal = self.stay_registered(first) => Stopped::Refused(refusal),
             () = self.retired.notified() => {
                 tracing::info!("the scheduler has retired this worker");
+                (self.before_leaving)().await;
                 self.mesh.shutdown().await;
                 Stopped::Retired
             }
@@ -250,6 +254,7 @@ mod tests {
             joined_by_file: None,
             registered: watch::Sender::new(false),
             retired: Arc::default(),
+            before_leaving: Box::new(|| Box::pin(async {})),
         };
         let running = tokio::spawn(worker.run(None, watch::Sender::new(None)));
         let mut registered_at = Vec::new();

@@ -43,6 +43,7 @@ pub(super) struct ConfigFile {
     pub(super) record: Option<PathBuf>,
     pub(super) data_dir: Option<PathBuf>,
     pub(super) voters: Option<usize>,
+    pub(super) bootstrap_together: bool,
     pub(super) record_limit: Option<String>,
     pub(super) name: Option<String>,
     pub(super) dashboard_address: Option<String>,

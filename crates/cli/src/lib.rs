@@ -34,6 +34,8 @@ mod dask_settings;
 mod data;
 mod devices;
 mod doctor;
+#[cfg(feature = "entities")]
+mod entities;
 mod fault_tolerance;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
@@ -123,6 +125,9 @@ enum NodeCommand {
     Jobs(jobs::JobsOptions),
     /// List the named actors of a running cluster, with their types, nodes and states.
     Actors(actors::ActorsOptions),
+    /// Show the entity types of a running cluster with their hosts, or inspect, repair, back up or restore entities.
+    #[cfg(feature = "entities")]
+    Entities(Box<entities::EntitiesOptions>),
     /// Print the results of a detached job as JSON.
     Result(jobs::ResultOptions),
     /// Cancel the unfinished tasks of any client's job. An unfinished detached job is deleted with its results.
@@ -270,6 +275,14 @@ enum CliError {
     Client(Box<ClientError>),
     #[error(transparent)]
     Actors(#[from] ActorsError),
+    #[cfg(feature = "entities")]
+    #[error(transparent)]
+    Entities(#[from] starling_entities::AdminError),
+    #[cfg(feature = "entities")]
+    #[error("{0}: `{command} entities {1}` lists them", command = command_name())]
+    NoSuchEntity(String, &'static str),
+    #[error("--bootstrap-together needs the addresses of the first nodes: give each by --join, this node's too")]
+    BootstrapWithoutJoin,
     #[error(transparent)]
     Files(Box<FilesError>),
     #[error(transparent)]
@@ -325,6 +338,7 @@ impl CliError {
             CliError::Config(_)
             | CliError::Address(_)
             | CliError::WorkerWithoutJoin
+            | CliError::BootstrapWithoutJoin
             | CliError::NoCluster
             | CliError::ConflictingJoinTargets
             | CliError::Ticket(_)
@@ -344,6 +358,8 @@ impl CliError {
             CliError::Sql(_) => FAILURE,
             #[cfg(feature = "dashboard")]
             CliError::AccessRevoked(_) | CliError::NoDashboard => FAILURE,
+            #[cfg(feature = "entities")]
+            CliError::Entities(_) | CliError::NoSuchEntity(..) => FAILURE,
             CliError::Ssh(error) if error.is_usage() => USAGE,
             CliError::Launch(error) if error.is_usage() => USAGE,
             #[cfg(feature = "manual")]
@@ -456,6 +472,8 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
         Some(NodeCommand::Jobs(options)) => jobs::jobs(&options),
         Some(NodeCommand::Actors(options)) => actors::actors(&options),
+        #[cfg(feature = "entities")]
+        Some(NodeCommand::Entities(options)) => entities::entities(&options),
         Some(NodeCommand::Result(options)) => progress::result(&options),
         Some(NodeCommand::Cancel(options)) => jobs::cancel(&options),
         Some(NodeCommand::Forget(options)) => jobs::forget(&options),

@@ -49,6 +49,11 @@ pub(super) struct NodeOptions {
     #[arg(long, value_name = "N", value_parser = parse_voters)]
     voters: Option<usize>,
 
+    /// Found the cluster together with the nodes of --join, which must include this one, once all of them answer and
+    /// none has a cluster. All nodes can then have the same options, and none ever founds a second cluster.
+    #[arg(long)]
+    bootstrap_together: bool,
+
     #[command(flatten)]
     connection: ConnectionOptions,
 
@@ -160,6 +165,9 @@ pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<ExitRea
         config.data_dir = config.data_dir.map(DataDir::of_machine);
         mesh = mesh.default_data_dir_of(scheduler_file.as_ref().map(|file| cluster_label(file.path())));
     }
+    if options.bootstraps_together(&file) && config.role.may_lead() {
+        mesh = mesh.bootstrap_together();
+    }
     if let Some(count) = options.peers_max.or(file.peers_max) {
         mesh = mesh.peers_max(count.get());
     }
@@ -238,12 +246,16 @@ fn node_config(options: &NodeOptions, file: &ConfigFile) -> Result<NodeConfig, C
         Some(JoinTarget::SchedulerFile(_)) => (Vec::new(), false),
         None => (Vec::new(), true),
     };
+    let bootstraps_together = options.bootstraps_together(file) && role != Some(RoleOption::Worker);
+    if bootstraps_together && join.is_empty() {
+        return Err(CliError::BootstrapWithoutJoin);
+    }
     let role = match role {
         Some(RoleOption::Scheduler) => NodeRole::Scheduler,
         Some(RoleOption::Worker) if is_first_node => return Err(CliError::WorkerWithoutJoin),
         Some(RoleOption::Worker) => NodeRole::Worker,
         Some(RoleOption::Auto) => NodeRole::Auto,
-        None if is_first_node => NodeRole::Auto,
+        None if is_first_node || bootstraps_together => NodeRole::Auto,
         None => NodeRole::Joining,
     };
     options.check_role(role)?;
@@ -253,7 +265,7 @@ fn node_config(options: &NodeOptions, file: &ConfigFile) -> Result<NodeConfig, C
             (true, _, _) => Vec::new(),
             (false, false, _) => parse_addrs(listen_args)?,
             (false, true, NodeRole::Scheduler) => parse_addrs(&[DEFAULT_LISTEN])?,
-            (false, true, NodeRole::Auto) if is_first_node => parse_addrs(&[DEFAULT_LISTEN])?,
+            (false, true, NodeRole::Auto) if is_first_node || bootstraps_together => parse_addrs(&[DEFAULT_LISTEN])?,
             (false, true, _) => parse_addrs(&["/ip4/0.0.0.0/tcp/0"])?,
         };
     let defaults = file.dask.node_config(NodeConfig::new(role));
@@ -351,6 +363,10 @@ fn record(options: &NodeOptions, file: &ConfigFile) -> Result<Option<RecordConfi
 }
 
 impl NodeOptions {
+    fn bootstraps_together(&self, file: &ConfigFile) -> bool {
+        self.bootstrap_together || file.bootstrap_together
+    }
+
     /// Refuses options that have no effect in this role. Options in the configuration file are not checked, since one
     /// file may serve all nodes.
     fn check_role(&self, role: NodeRole) -> Result<(), CliError> {
@@ -367,6 +383,7 @@ impl NodeOptions {
             NodeRole::Worker => vec![
                 (self.data_dir.is_some(), "--data-dir", "scheduler"),
                 (self.voters.is_some(), "--voters", "scheduler"),
+                (self.bootstrap_together, "--bootstrap-together", "scheduler"),
                 (self.allowed_failures.is_some(), "--allowed-failures", "scheduler"),
                 (self.saturation_ms.is_some(), "--saturation-ms", "scheduler"),
                 (self.tasks_max.is_some(), "--tasks-max", "scheduler"),

@@ -5,12 +5,19 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::entity::{Durable, Registered};
+use bytes::Bytes;
+use serde::Serialize;
+
+use crate::codec;
+use crate::entity::{Accepts, Durable, Registered};
 use crate::entity_ref::EntityRef;
 use crate::error::EntityError;
-use crate::ids::{Epoch, MessageId, NAME_BYTES_MAX, check_length};
+use crate::host::run::{Change, Run};
+use crate::ids::{Epoch, KEY_BYTES_MAX, MessageId, NAME_BYTES_MAX, check_length};
+use crate::mail::{Content, MAIL_BYTES_MAX, MailChange, POST_BYTES_MAX};
 use crate::node::Entities;
 use crate::record::Reminder;
+use crate::registry::Persistence;
 
 /// The largest number of reminders of one entity.
 const REMINDERS_MAX: usize = 256;
@@ -26,12 +33,36 @@ pub struct Context<E> {
 /// The inputs of a handler, and the changes that are committed with its state.
 pub(crate) struct Invocation {
     pub(crate) entities: Entities,
-    pub(crate) key: Arc<str>,
-    pub(crate) epoch: Epoch,
-    /// `None` for a reminder.
-    pub(crate) message: Option<MessageId>,
+    pub(crate) run: Arc<Run>,
+    /// The encoding of the state that the record has.
+    pub(crate) encoded: Bytes,
     pub(crate) reminders: Vec<Reminder>,
+    pub(crate) posts: Vec<MailChange>,
+    /// The size of `posts`.
+    pub(crate) post_bytes: usize,
     pub(crate) is_deleted: bool,
+}
+
+impl Invocation {
+    /// The changes since the last call. `encode` returns the state, unless it is deleted.
+    pub(crate) fn take_change(
+        &mut self,
+        persistence: Option<&Persistence>,
+        encode: impl FnOnce(&Persistence) -> Result<Bytes, String>,
+    ) -> Result<Change, EntityError> {
+        let mut state = None;
+        if self.is_deleted {
+            self.reminders.clear();
+            state = Some(None);
+        } else if let Some(persistence) = persistence
+            && let Some(encoded) = persistence.check_change(encode(persistence), &self.encoded)?
+        {
+            self.encoded = encoded.clone();
+            state = Some(Some((persistence.version, encoded)));
+        }
+        self.post_bytes = 0;
+        Ok(Change { state, reminders: self.reminders.clone(), posts: std::mem::take(&mut self.posts) })
+    }
 }
 
 impl<E> Context<E> {
@@ -41,20 +72,21 @@ impl<E> Context<E> {
 
     /// The key of this entity.
     pub fn key(&self) -> &str {
-        &self.invocation.key
+        &self.invocation.run.key
     }
 
     /// The epoch in which this node owns the entity.
     pub fn epoch(&self) -> Epoch {
-        self.invocation.epoch
+        self.invocation.run.epoch()
     }
 
     /// The id of the message. `None` for a reminder.
     pub fn message_id(&self) -> Option<MessageId> {
-        self.invocation.message
+        self.invocation.run.message_id()
     }
 
-    /// The address of another entity. Such a call is an outside effect: it is made again if this handler is repeated.
+    /// The address of another entity. Such a call is an outside effect: it is made again if this handler is repeated,
+    /// and it stays if this handler's change is lost. A [post](Context::post) has neither problem.
     pub fn entity<T: Registered>(&self, key: impl AsRef<str>) -> EntityRef<T> {
         self.invocation.entities.entity(key)
     }
@@ -63,9 +95,69 @@ impl<E> Context<E> {
     pub fn entities(&self) -> &Entities {
         &self.invocation.entities
     }
+
+    /// The value of type `T` that the application has given to this node, such as a pool of connections.
+    pub fn resource<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
+        self.invocation.entities.node.resources.read().get()
+    }
 }
 
 impl<E: Durable> Context<E> {
+    /// Sends a message that is stored together with this handler's change: either both take effect, or neither. The
+    /// receiver handles it once, after the earlier posts of this entity, and without a deadline. Its answer is dropped, even
+    /// an `Err`. If its handler panics or times out, or the receiver does not know the message, it becomes a [dead letter](crate::DeadLetter).
+    ///
+    /// # Errors
+    /// Nothing is posted if the message has more than 256 KiB, if this handler's posts would have more than 512 KiB, while
+    /// the cluster has a million undelivered posts and dead letters, or until all its nodes speak protocol 12.
+    pub fn post<T: Durable + Accepts<M>, M: Serialize>(
+        &mut self,
+        receiver: &EntityRef<T>,
+        message: M,
+    ) -> Result<(), EntityError> {
+        let node = &self.invocation.entities.node;
+        let type_index = node.type_index(T::definition())?;
+        if !T::definition().is_durable() || self.invocation.run.persistence().is_none() {
+            return Err(EntityError::Invalid("only durable types send and get posts: register both so".to_owned()));
+        }
+        node.session.check_mail()?;
+        check_length("the key", receiver.key(), KEY_BYTES_MAX)?;
+        let payload = codec::encode(&message).map_err(EntityError::Message)?;
+        let payload_bytes = payload.len();
+        let content = Content::Message { name: T::MESSAGE.to_owned(), payload };
+        let post = MailChange::Post(node.entity_id(type_index, receiver.key().into()), content);
+        let post_bytes = self.invocation.post_bytes + post.bytes(0);
+        if payload_bytes > POST_BYTES_MAX || post_bytes > MAIL_BYTES_MAX {
+            return Err(EntityError::Message(format!(
+                "a post has at most {POST_BYTES_MAX} bytes, and those between two commits {MAIL_BYTES_MAX} together"
+            )));
+        }
+        self.invocation.post_bytes = post_bytes;
+        self.invocation.posts.push(post);
+        Ok(())
+    }
+
+    /// Stores the entity as it is now, with its reminders and posts, and waits until that and all its earlier changes
+    /// are on the disks of a quorum. So an effect after `context.commit(self).await` never outlasts the state behind it.
+    ///
+    /// If the handler has changed something, the message counts as applied from then on: the handler does not run again
+    /// after a failure, and the caller gets [`EntityError::Interrupted`]. An effect that must happen belongs in the
+    /// handler of a [post](Context::post).
+    ///
+    /// # Errors
+    /// If the state is too large or cannot be encoded. Nothing is stored then.
+    pub fn commit(&mut self, entity: &E) -> impl Future<Output = Result<(), EntityError>> + Send + use<'_, E> {
+        // The future must not hold the entity, which need not be `Sync`.
+        let encoded = codec::encode(entity);
+        async move {
+            let run = Arc::clone(&self.invocation.run);
+            let volatile = || EntityError::Invalid("a volatile type has nothing to commit".to_owned());
+            let change = self.invocation.take_change(Some(run.persistence().ok_or_else(volatile)?), |_| encoded)?;
+            run.commit(change).await;
+            Ok(())
+        }
+    }
+
     /// Calls [`Durable::remind`] after a delay, even if the entity is passive or the cluster was restarted meanwhile.
     /// Replaces the reminder of this name. It is committed with the state.
     ///

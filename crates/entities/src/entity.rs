@@ -21,6 +21,9 @@ pub trait Entity: Default + Send + 'static {
     const NAME: &'static str;
     /// The time without messages after which the entity is removed from memory.
     const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+    /// The time after which a handler is cancelled at its next `await`, and fails with
+    /// [`EntityError::TimedOut`](crate::EntityError::TimedOut). Without a limit, a stuck handler is only logged.
+    const HANDLER_TIMEOUT: Option<Duration> = None;
 }
 
 /// An entity whose serialized fields are stored. An answer leaves only once a quorum of the voters has the state behind
@@ -56,7 +59,8 @@ pub trait Handler<M>: Entity {
     /// before the message, and a volatile one with its default.
     ///
     /// If the entity moves to another node first, the future is dropped, and the message is handled there. So effects
-    /// outside of `self` may be repeated. Await them: a `tell` that is not flushed is lost with this node.
+    /// outside of `self` may be repeated, and may outlast a change that is never stored. [`Context::post`] and
+    /// [`Context::commit`] tie them to the state.
     fn handle(&mut self, message: M, context: &mut Context<Self>) -> impl Future<Output = Self::Reply> + Send;
 }
 

@@ -22,8 +22,10 @@ pub trait Environment: Send + Sync + 'static {
     fn connect(&self, node: NodeId) -> BoxFuture<'static, Result<Connection, String>>;
     /// Opens a connection, which the leader passes to [`serve_session`](crate::embed::EntityService::serve_session).
     fn connect_to_leader(&self) -> BoxFuture<'static, Result<Connection, ConnectError>>;
-    /// Fails, with the reason, unless every node can read the ledger entries of protocol 11.
-    fn check_protocol(&self) -> BoxFuture<'static, Result<(), ConnectError>>;
+    /// Opens a connection, which the leader passes to [`serve_admin`](crate::embed::EntityService::serve_admin).
+    fn connect_as_admin(&self) -> BoxFuture<'static, Result<Connection, ConnectError>>;
+    /// Fails, with the reason, unless all running nodes and these others speak the protocol.
+    fn check_protocol(&self, protocol: u32, others: Vec<NodeId>) -> BoxFuture<'static, Result<(), ConnectError>>;
 }
 
 /// An ordered, reliable stream of frames in both directions. Dropping it closes it.
@@ -33,6 +35,8 @@ pub struct Connection {
     pub sink: Pin<Box<dyn Sink<Bytes, Error = ()> + Send>>,
     /// Receives frames until the connection is closed.
     pub stream: BoxStream<'static, Bytes>,
+    /// The latest protocol that both sides speak.
+    pub protocol: u32,
 }
 
 /// The reason why entities cannot use the cluster.

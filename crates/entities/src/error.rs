@@ -66,12 +66,31 @@ pub enum EntityError {
     /// This node has stopped. A message that was on its way may have been applied.
     #[error("the node has stopped")]
     Closed,
+    /// The handler has exceeded [`HANDLER_TIMEOUT`](crate::Entity::HANDLER_TIMEOUT), and was cancelled. The entity is as
+    /// after a panic.
+    #[error("the handler was cancelled after {timeout:?}")]
+    TimedOut { timeout: Duration },
+    /// The process has died in the handler. The message of a durable entity is now a [dead letter](crate::DeadLetter).
+    #[error("the message has crashed its process, and is set aside: {0}")]
+    Crashed(String),
+    /// The handler has [committed](crate::Context::commit) a change, which **was applied**, and has not finished.
+    #[error("the handler committed a change, and did not finish: {0}")]
+    Interrupted(String),
 }
 
 impl EntityError {
     /// Returns whether the message may have changed the entity's state, so that sending it again may apply it twice.
     pub fn may_be_applied(&self) -> bool {
-        use EntityError::{Closed, Deadline, Reply, Uncertain, Undelivered};
-        matches!(self, Deadline { .. } | Reply(_) | Uncertain(_) | Undelivered { .. } | Closed)
+        use EntityError::{Closed, Deadline, Interrupted, Reply, Uncertain, Undelivered};
+        matches!(self, Deadline { .. } | Reply(_) | Uncertain(_) | Undelivered { .. } | Closed | Interrupted(_))
+    }
+
+    /// The nearest error that protocol 11 has.
+    pub(crate) fn into_v11(self) -> EntityError {
+        match self {
+            EntityError::TimedOut { .. } | EntityError::Crashed(_) => EntityError::Panicked(self.to_string()),
+            EntityError::Interrupted(_) => EntityError::Uncertain(self.to_string()),
+            error => error,
+        }
     }
 }

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use starling_testing::fuzzing::{decoder, encode_all, generate_encoded, generate_values, round_trip, sequence};
 
+use crate::admin::wire::{AdminRequest, AdminResponse};
 use crate::ids::{Epoch, MessageId};
+use crate::mail::parse_inbox_key;
 use crate::record::{Record, due_key, parse_due_key};
 use crate::wire::{FromCoordinator, RequestId, ToCoordinator, ToHost, ToRouter};
 
@@ -25,12 +27,20 @@ fn calls(bytes: &[u8]) {
 }
 
 decoder!(sessions, "nodes", {
-    generate_encoded::<ToCoordinator>().into_iter().chain(generate_encoded::<FromCoordinator>())
+    [
+        generate_encoded::<ToCoordinator>(),
+        generate_encoded::<FromCoordinator>(),
+        generate_encoded::<AdminRequest>(),
+        generate_encoded::<AdminResponse>(),
+    ]
+    .concat()
 });
 
 fn sessions(bytes: &[u8]) {
     round_trip::<ToCoordinator>(bytes);
     round_trip::<FromCoordinator>(bytes);
+    round_trip::<AdminRequest>(bytes);
+    round_trip::<AdminResponse>(bytes);
 }
 
 decoder!(rows, "nodes", {
@@ -43,6 +53,7 @@ decoder!(rows, "nodes", {
 
 fn rows(bytes: &[u8]) {
     parse_due_key(bytes);
+    parse_inbox_key(bytes);
     let Ok(mut record) = Record::decode(bytes) else { return };
     let id = MessageId { sender: 1, sequence: u64::MAX };
     record.receipts.insert(id, 1, 1, Ok(Bytes::new()));

@@ -50,12 +50,23 @@ impl From<Epoch> for u128 {
 
 /// Identifies a message. It is the same each time that the cluster delivers the message, so it is an idempotency key
 /// for a handler's outside effects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MessageId {
-    /// A random number for each start of a node.
+    /// A random number for each start of a node, or for a post the term of the leader that has stored it.
     pub(crate) sender: u64,
     /// Increases with each message of the sender.
     pub(crate) sequence: u64,
+}
+
+impl MessageId {
+    /// Greater than all ids of posts.
+    pub(crate) const MAX: MessageId = MessageId { sender: u64::MAX, sequence: u64::MAX };
+
+    /// The inverse of `to_string`.
+    pub(crate) fn parse(text: &str) -> Option<MessageId> {
+        let (sender, sequence) = text.split_once('-')?;
+        Some(MessageId { sender: u64::from_str_radix(sender, 16).ok()?, sequence: sequence.parse().ok()? })
+    }
 }
 
 impl fmt::Display for MessageId {
@@ -69,6 +80,13 @@ impl fmt::Display for MessageId {
 pub(crate) struct EntityId {
     pub(crate) type_name: Cow<'static, str>,
     pub(crate) key: Arc<str>,
+}
+
+impl EntityId {
+    pub(crate) fn from_utf8(type_name: &[u8], key: &[u8]) -> Option<EntityId> {
+        let type_name = str::from_utf8(type_name).ok()?.to_owned().into();
+        Some(EntityId { type_name, key: str::from_utf8(key).ok()?.into() })
+    }
 }
 
 impl fmt::Display for EntityId {

@@ -3,7 +3,9 @@
 use starling_core::wire::PROTOCOL_VERSION;
 use starling_testing::layouts::{assert_layouts, layout_of};
 
-use crate::{record, wire};
+use crate::admin::wire::{AdminRequest, AdminResponse, Refusal};
+use crate::coordinator::versions::TypeVersions;
+use crate::{mail, record, suspicions, wire};
 
 #[test]
 fn messages_keep_their_layouts() {
@@ -13,6 +15,8 @@ fn messages_keep_their_layouts() {
         layout_of::<wire::ToCoordinator>(),
         layout_of::<wire::FromCoordinator>(),
         layout_of::<record::Record>(),
+        layout_of::<(suspicions::Suspicions, mail::MailCounts, TypeVersions)>(),
+        layout_of::<(AdminRequest, AdminResponse, Refusal)>(),
     ];
     assert_layouts("entities", PROTOCOL_VERSION, layouts);
 }

@@ -8,16 +8,18 @@
 //!                +--------------------------- the owner of each shard ------------+
 //! ```
 //!
-//! - `entity`, `context`, `entity_ref`, `topics`, `error`: what programs use. `registry`: entity types, type-erased.
+//! - `entity`, `context`, `entity_ref`, `topics`, `error`, `resources`, `testing`: what programs use. `admin`: what
+//!   operators use. `registry`: entity types, type-erased.
 //! - `router`: a node's unanswered calls, which it resends when a shard moves. `host`: a node's active entities.
 //! - `session`: a node's link to the `coordinator`, which runs on the leader, assigns shards and writes the table.
 //!   `linger`: the size of its batches.
-//! - `record`, `receipts`, `storage`: the stored form. `wire`, `outbox`, `codec`: the messages.
+//! - `record`, `receipts`, `suspicions`, `mail`, `storage`: the stored form. `wire`, `outbox`, `codec`: the messages.
 //! - `environment`: the network, the clock and the executors, which the node or the simulator provides.
 
 // Programs can name this crate's public types, so new ones must be able to grow.
 #![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 
+mod admin;
 mod codec;
 mod context;
 mod coordinator;
@@ -32,31 +34,41 @@ mod ids;
 #[cfg(test)]
 mod layout_tests;
 mod linger;
+mod mail;
 mod node;
 mod outbox;
 mod receipts;
 mod record;
 mod registry;
+mod resources;
 mod router;
 mod session;
 mod storage;
+mod suspicions;
+mod testing;
 mod topics;
 mod wire;
 
+pub use admin::{AdminError, DeadLetter, Encoded, EntityAdmin, StoredEntity};
 pub use context::Context;
 pub use entity::{Accepts, Durable, Entity, Handler, Registered, StoredState};
 pub use entity_ref::EntityRef;
 pub use error::EntityError;
 pub use ids::{Epoch, MessageId};
 pub use node::{Entities, EntityStats};
+pub use starling_core::protocol::{EntityHost, EntityLoad, EntityOverview, EntityTypeOverview};
+pub use testing::TestEntities;
 pub use topics::{Subscription, Topic};
 
 /// What a node or the simulator needs to run entities.
 #[doc(hidden)]
 pub mod embed {
+    pub use crate::admin::backup::{BackupStream, restore};
     pub use crate::environment::{ConnectError, Connection, Environment};
+    pub use crate::host::runs::polled_handler;
     pub use crate::node::{EntityService, ServiceConfig};
     pub use crate::registry::{EntityType, HandlerDef, Persistence, Registration};
+    pub use crate::resources::Resources;
     pub use crate::storage::RedbStorage;
     pub use inventory;
 }

@@ -4,13 +4,16 @@ use std::fmt;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use starling_core::ids::NodeId;
+use starling_core::protocol::EntityOverview;
 use starling_quorum::Quorum;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::admin::EntityAdmin;
 use crate::coordinator::Coordinators;
 use crate::entity::Registered;
 use crate::entity_ref::EntityRef;
@@ -19,6 +22,7 @@ use crate::error::EntityError;
 use crate::host::{self, Host};
 use crate::ids::EntityId;
 use crate::registry::EntityType;
+use crate::resources::Resources;
 use crate::router::{self, Router};
 use crate::session::{self, Session};
 use crate::topics::{Topic, Topics};
@@ -67,6 +71,12 @@ impl Entities {
     pub fn stats(&self) -> EntityStats {
         self.node.host.stats()
     }
+
+    /// The operations of an operator: listing, showing and deleting states, dead letters, versions and backups.
+    pub fn admin(&self) -> EntityAdmin {
+        let node = Arc::clone(&self.node);
+        EntityAdmin::new(move || node.environment.connect_as_admin())
+    }
 }
 
 impl fmt::Debug for Entities {
@@ -85,6 +95,7 @@ pub(crate) struct EntityNode {
     pub(crate) host: Host,
     pub(crate) session: Session,
     pub(crate) topics: Topics,
+    pub(crate) resources: RwLock<Resources>,
     pub(crate) closed: CancellationToken,
     started: Once,
 }
@@ -133,6 +144,15 @@ pub struct ServiceConfig {
     pub quorum: Option<Quorum>,
     /// False lets former owners of a shard write. Only the simulator does that, to test its own checks.
     pub is_fencing: bool,
+    /// The application's values for handlers.
+    pub resources: Resources,
+}
+
+impl ServiceConfig {
+    /// The settings of a host that never leads.
+    pub fn new(types: Vec<&'static EntityType>) -> ServiceConfig {
+        ServiceConfig { types, is_host: true, quorum: None, is_fencing: true, resources: Resources::default() }
+    }
 }
 
 /// Runs the entities of a node, and the coordinator while the node leads.
@@ -145,7 +165,7 @@ pub struct EntityService {
 impl EntityService {
     /// Creates the service, and starts it if the program has entity types.
     pub fn start(environment: Box<dyn Environment>, config: ServiceConfig) -> EntityService {
-        let ServiceConfig { types: all_types, is_host, quorum, is_fencing } = config;
+        let ServiceConfig { types: all_types, is_host, quorum, is_fencing, resources } = config;
         let is_unique = |name| all_types.iter().filter(|other| other.name == name).count() == 1;
         let types: Vec<_> = all_types.iter().copied().filter(|definition| is_unique(definition.name)).collect();
         let node = Arc::new(EntityNode {
@@ -155,6 +175,7 @@ impl EntityService {
             host: Host::new(types.len()),
             session: Session::new(),
             topics: Topics::default(),
+            resources: RwLock::new(resources),
             closed: CancellationToken::new(),
             started: Once::new(),
             types,
@@ -171,6 +192,11 @@ impl EntityService {
         &self.entities
     }
 
+    /// Returns whether the program has a durable type.
+    pub fn has_durable_types(&self) -> bool {
+        self.entities.node.types.iter().any(|definition| definition.is_durable())
+    }
+
     /// Serves the calls and publications of another node.
     pub fn serve_calls(&self, connection: Connection) {
         let node = &self.entities.node;
@@ -182,6 +208,24 @@ impl EntityService {
         if let Some(coordinator) = self.coordinators.as_ref().and_then(|coordinators| coordinators.current()) {
             self.entities.node.spawn(coordinator.serve(peer, connection));
         }
+    }
+
+    /// Serves the request of an operator, or closes the connection if this node does not lead.
+    pub fn serve_admin(&self, connection: Connection) {
+        if let Some(coordinator) = self.coordinators.as_ref().and_then(|coordinators| coordinators.current()) {
+            self.entities.node.spawn(coordinator.serve_admin(connection));
+        }
+    }
+
+    /// The report for operators. `None` unless this node leads, and has been asked about entities in its term.
+    pub fn overview(&self) -> Option<EntityOverview> {
+        self.coordinators.as_ref()?.running()?.overview()
+    }
+
+    /// Sets aside the message of a [handler](crate::embed::polled_handler) whose thread has crashed, if it is one of this
+    /// node. Returns when the process may die.
+    pub async fn report_crash(&self, handler: u64, reason: &str) {
+        self.entities.node.host.runs.end_crashed(handler, reason).await;
     }
 
     /// Waits for the answers to this node's calls, and hands its shards to other nodes. Without a leader, neither can

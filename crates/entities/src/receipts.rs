@@ -52,7 +52,7 @@ impl Receipts {
         })
     }
 
-    /// Records the outcome of a new message, and drops the sender's outcomes before `first_unanswered`.
+    /// Records the outcome of a new message or replaces that of the last one, and drops the sender's outcomes before `first_unanswered`.
     pub(crate) fn insert(&mut self, id: MessageId, first_unanswered: u64, deadline_ms: u64, outcome: Outcome) {
         let index = self.senders.iter().position(|receipts| receipts.sender == id.sender).unwrap_or_else(|| {
             // Most entities have one sender with one outcome, and there may be millions of entities.
@@ -64,6 +64,9 @@ impl Receipts {
         let receipts = &mut self.senders[index];
         while receipts.outcomes.front().is_some_and(|(sequence, _)| *sequence < first_unanswered) {
             receipts.drop_oldest();
+        }
+        if let Some((_, interim)) = receipts.outcomes.pop_back_if(|(sequence, _)| *sequence == id.sequence) {
+            receipts.bytes = receipts.bytes.saturating_sub(size_of_outcome(&interim));
         }
         (receipts.last, receipts.deadline_ms) = (id.sequence, receipts.deadline_ms.max(deadline_ms));
         receipts.bytes = receipts.bytes.saturating_add(size_of_outcome(&outcome));

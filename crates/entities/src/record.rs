@@ -2,8 +2,10 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `e`, the length of the type's name, that name, the entity's key | [`FORMAT`] and a [`Record`], in postcard's encoding |
+//! | `e`, the length of the type's name, that name, the entity's key | [`FORMAT`] and a [`Record`], in postcard's encoding, and then its suspicions if it has any |
 //! | `r`, a due time as 8 big-endian bytes, then as above | empty |
+//!
+//! [`mail`](crate::mail) and the versions of types have further rows.
 
 use std::num::NonZeroU64;
 
@@ -11,7 +13,9 @@ use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::EntityId;
+use crate::mail::encode_row;
 use crate::receipts::Receipts;
+use crate::suspicions::Suspicions;
 
 /// The version of the encoding of a record.
 const FORMAT: u8 = 1;
@@ -25,6 +29,9 @@ pub(crate) struct Record {
     pub(crate) state: Option<(u32, Bytes)>,
     pub(crate) reminders: Vec<Reminder>,
     pub(crate) receipts: Receipts,
+    /// They follow the other fields, where a node of protocol 11 ignores them.
+    #[serde(skip)]
+    pub(crate) suspicions: Suspicions,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,20 +46,29 @@ impl Record {
     /// The value of the row. `None` if there is nothing to store.
     pub(crate) fn encode(&self) -> Option<Bytes> {
         let is_empty = self.state.is_none() && self.due_ms().is_none();
-        (!is_empty).then(|| postcard::to_stdvec(&(FORMAT, self)).expect("a record has only known lengths").into())
+        match self.suspicions.is_empty() {
+            _ if is_empty => None,
+            true => encode_row(&(FORMAT, self)),
+            false => encode_row(&(FORMAT, self, &self.suspicions)),
+        }
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Record, String> {
         match bytes.split_first() {
-            Some((&FORMAT, rest)) => postcard::from_bytes(rest).map_err(|error| format!("it is damaged: {error}")),
+            Some((&FORMAT, rest)) => {
+                let (record, rest) =
+                    postcard::take_from_bytes(rest).map_err(|error| format!("it is damaged: {error}"))?;
+                Ok(Record { suspicions: postcard::from_bytes(rest).unwrap_or_default(), ..record })
+            }
             _ => Err("a later release of Starling wrote it".to_owned()),
         }
     }
 
-    /// The time at which the entity must be woken: for a reminder, or to remove the receipts of a deleted state.
+    /// The time at which the entity must be woken: for a reminder, or to remove what a deleted state has left.
     pub(crate) fn due_ms(&self) -> Option<u64> {
         let first_reminder = self.reminders.iter().map(|reminder| reminder.due_ms).min();
-        first_reminder.or_else(|| self.receipts.expiry_ms().filter(|_| self.state.is_none()))
+        first_reminder
+            .or_else(|| self.receipts.expiry_ms().max(self.suspicions.expiry_ms()).filter(|_| self.state.is_none()))
     }
 }
 
@@ -75,10 +91,12 @@ pub(crate) fn due_bound(due_ms: u64) -> Bytes {
 pub(crate) fn parse_due_key(row_key: &[u8]) -> Option<EntityId> {
     let (length, rest) = row_key.strip_prefix(DUE_PREFIX)?.get(8..)?.split_first()?;
     let (type_name, key) = rest.split_at_checked(usize::from(*length))?;
-    Some(EntityId {
-        type_name: str::from_utf8(type_name).ok()?.to_owned().into(),
-        key: str::from_utf8(key).ok()?.into(),
-    })
+    EntityId::from_utf8(type_name, key)
+}
+
+/// A key above those of all records of a type, and below later ones. UTF-8 never has this byte.
+pub(crate) fn type_end(type_name: &str) -> Bytes {
+    [&record_key(type_name, "")[..], &[u8::MAX]].concat().into()
 }
 
 fn with_entity(prefix: &[u8], type_name: &str, key: &str) -> Bytes {

@@ -15,6 +15,9 @@ use crate::error::EntityError;
 use crate::ids::NAME_BYTES_MAX;
 use crate::receipts::Outcome;
 
+/// The largest size of an encoded state.
+const STATE_BYTES_MAX: usize = 1024 * 1024;
+
 /// An entity in memory.
 pub(crate) type Instance = Box<dyn Any + Send>;
 
@@ -26,6 +29,7 @@ pub(crate) type HandlerFn =
 pub struct EntityType {
     pub(crate) name: &'static str,
     pub(crate) idle_timeout: Duration,
+    pub(crate) handler_timeout: Option<Duration>,
     pub(crate) create: fn() -> Instance,
     /// `None` for a volatile type.
     pub(crate) persistence: Option<Persistence>,
@@ -45,6 +49,7 @@ impl EntityType {
         EntityType {
             name: E::NAME,
             idle_timeout: E::IDLE_TIMEOUT,
+            handler_timeout: E::HANDLER_TIMEOUT,
             create: || Box::new(E::default()),
             persistence,
             handlers,
@@ -65,9 +70,9 @@ impl EntityType {
         self.persistence.is_some()
     }
 
-    pub(crate) fn handler(&self, message: &str) -> Result<HandlerFn, EntityError> {
+    pub(crate) fn handler(&self, message: &str) -> Result<&'static HandlerDef, EntityError> {
         let found = self.handlers.iter().find(|handler| handler.message == message);
-        found.map(|handler| handler.run).ok_or_else(|| EntityError::UnknownMessage {
+        found.ok_or_else(|| EntityError::UnknownMessage {
             entity: self.name.to_owned(),
             message: message.chars().take(200).collect(),
         })
@@ -82,8 +87,8 @@ impl fmt::Debug for EntityType {
 
 /// The handler of one message type.
 pub struct HandlerDef {
-    message: &'static str,
-    run: HandlerFn,
+    pub(crate) message: &'static str,
+    pub(crate) run: HandlerFn,
 }
 
 impl HandlerDef {
@@ -129,6 +134,23 @@ impl Persistence {
                 })
             },
         }
+    }
+
+    /// Returns a new encoding if it differs from `previous`. Fails unless it can be stored and loaded again.
+    pub(crate) fn check_change(
+        &self,
+        encoded: Result<Bytes, String>,
+        previous: &[u8],
+    ) -> Result<Option<Bytes>, EntityError> {
+        let encoded = encoded.map_err(EntityError::StateEncoding)?;
+        if encoded == previous {
+            return Ok(None);
+        }
+        if encoded.len() > STATE_BYTES_MAX {
+            return Err(EntityError::StateTooLarge { bytes: encoded.len() as u64, max: STATE_BYTES_MAX as u64 });
+        }
+        (self.decode)(StoredState { version: self.version, bytes: &encoded }).map_err(EntityError::StateEncoding)?;
+        Ok(Some(encoded))
     }
 }
 

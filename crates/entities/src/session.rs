@@ -11,14 +11,16 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use parking_lot::Mutex;
+use starling_core::protocol::V12;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::environment::{ConnectError, Connection};
+use crate::error::EntityError;
 use crate::ids::SHARDS;
 use crate::node::EntityNode;
 use crate::outbox::Outbox;
-use crate::wire::{self, BatchDone, FromCoordinator, Join, ToCoordinator, TypeRoutes};
+use crate::wire::{self, BatchDone, FromCoordinator, InboxPage, Join, MailState, ToCoordinator, TypeRoutes};
 use crate::{host, router};
 
 /// The time from a ping for which the node may answer for volatile entities and publish.
@@ -26,6 +28,8 @@ pub(crate) const LEASE: Duration = Duration::from_millis(800);
 /// The silence after which either side gives a session up.
 pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_millis(2_500);
 const PING_INTERVAL: Duration = Duration::from_millis(200);
+/// The number of pings after which the node reports its load again.
+const PINGS_PER_REPORT: u32 = 5;
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
 /// The time until a leader that has refused the node is asked again.
 const REFUSED_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,6 +44,8 @@ pub(crate) struct Session {
     problem: Mutex<Option<ConnectError>>,
     /// The error of the leader's disk, while it is full.
     disk_full: Mutex<Option<String>>,
+    /// What the coordinator of the current session has said last.
+    mail: Mutex<MailState>,
     is_leaving: AtomicBool,
 }
 
@@ -50,6 +56,7 @@ impl Session {
             outbox: Mutex::default(),
             problem: Mutex::default(),
             disk_full: Mutex::default(),
+            mail: Mutex::default(),
             is_leaving: AtomicBool::new(false),
         }
     }
@@ -81,6 +88,27 @@ impl Session {
         self.send(&ToCoordinator::Leave);
     }
 
+    /// Closes the current session. The node opens another.
+    pub(crate) fn end(&self) {
+        self.outbox.lock().iter().for_each(|outbox| outbox.close());
+    }
+
+    /// Returns whether all nodes are known to speak protocol 12.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        *self.mail.lock() != MailState::Unsupported
+    }
+
+    /// Fails unless the cluster takes posts.
+    pub(crate) fn check_mail(&self) -> Result<(), EntityError> {
+        match *self.mail.lock() {
+            MailState::Open => Ok(()),
+            MailState::Full => Err(EntityError::Full),
+            MailState::Unsupported => {
+                Err(EntityError::Unsupported("posts need protocol 12: upgrade all nodes".to_owned()))
+            }
+        }
+    }
+
     pub(crate) fn disk_full(&self) -> Option<String> {
         self.disk_full.lock().clone()
     }
@@ -110,7 +138,11 @@ pub(crate) async fn run(node: Arc<EntityNode>) {
         *node.session.problem.lock() = connected.as_ref().err().cloned();
         match connected {
             Ok(connection) => serve(&node, connection).await,
-            Err(ConnectError::Unsupported(_)) => sleep(REFUSED_INTERVAL).await,
+            Err(ConnectError::Unsupported(_)) => {
+                // Calls then fail at once, instead of waiting for former owners.
+                router::clear_routes(&node);
+                sleep(REFUSED_INTERVAL).await;
+            }
             Err(ConnectError::Unavailable(_)) => {}
         }
         sleep(RECONNECT_INTERVAL).await;
@@ -132,7 +164,7 @@ async fn serve(node: &Arc<EntityNode>, connection: Connection) {
         tokio::select! {
             biased;
             _ = receiver.run(connection.stream) => {}
-            () = ping(&outbox, receiver.started) => {}
+            () = ping(node, &outbox, receiver.started, node.is_host && connection.protocol >= V12) => {}
             _ = node.host.committer.run(node, &outbox, done) => {}
             () = node.topics.announce(&outbox, &receiver.subscribed) => {}
         }
@@ -144,11 +176,15 @@ async fn serve(node: &Arc<EntityNode>, connection: Connection) {
     *session.disk_full.lock() = None;
     host::release_all(node, |definition| definition.is_durable());
     node.host.committer.clear();
+    *session.mail.lock() = MailState::Unsupported;
 }
 
-async fn ping(outbox: &Outbox, started: Instant) {
-    loop {
+async fn ping(node: &EntityNode, outbox: &Outbox, started: Instant, reports_loads: bool) {
+    for count in (0..PINGS_PER_REPORT).cycle() {
         outbox.push(&ToCoordinator::Ping { sent_us: started.elapsed().as_micros() as u64 });
+        if reports_loads && count == 0 {
+            outbox.push(&ToCoordinator::Loads(node.host.loads()));
+        }
         sleep(PING_INTERVAL).await;
     }
 }
@@ -159,7 +195,7 @@ struct Receiver<'a> {
     outbox: &'a Outbox,
     /// The origin of the times in pings.
     started: Instant,
-    batches_done: mpsc::Sender<BatchDone>,
+    batches_done: mpsc::Sender<(BatchDone, Vec<InboxPage>)>,
     subscribed: Notify,
 }
 
@@ -187,7 +223,10 @@ impl Receiver<'_> {
                             .lease
                             .send_replace(self.started.checked_add(Duration::from_micros(sent_us) + LEASE)?);
                     }
-                    FromCoordinator::BatchDone(done) => self.batches_done.try_send(done).ok()?,
+                    FromCoordinator::BatchDone(done) => self.batches_done.try_send((done, Vec::new())).ok()?,
+                    FromCoordinator::MailBatchDone(done, pages) => self.batches_done.try_send((done, pages)).ok()?,
+                    FromCoordinator::Mail(entity) => host::wake_for_mail(node, &entity),
+                    FromCoordinator::MailState(state) => *node.session.mail.lock() = state,
                     FromCoordinator::Subscribed => self.subscribed.notify_one(),
                     FromCoordinator::Wake { entity, now_ms } => host::wake(node, &entity, now_ms),
                 }
@@ -215,7 +254,7 @@ impl Receiver<'_> {
                 let local_route = route.filter(|(owner, _)| *owner == node.environment.node());
                 host::assign(node, type_index, shard as u8, local_route.map(|(_, route)| route));
                 let target = route.filter(|(_, route)| !route.is_draining).map(|(owner, route)| (owner, route.epoch));
-                router::set_route(node, type_index, shard as u8, target);
+                router::set_route(node, type_index, shard as u8, target, route.is_some() && target.is_none());
             }
         }
         Some(())

@@ -4,10 +4,12 @@ use std::io;
 use std::ops::Bound;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableError, WriteTransaction};
+use parking_lot::{Mutex, RwLock};
+use redb::backends::InMemoryBackend;
+use redb::{CompactionMode, Database, ReadableDatabase, ReadableTable, TableDefinition, TableError, WriteTransaction};
 use starling_quorum::{Row, TableStorage, TableWrite};
 
 const ROWS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
@@ -17,18 +19,27 @@ const LOG_INDEX: TableDefinition<'_, (), u64> = TableDefinition::new("log-index"
 /// The size of redb's page cache.
 const CACHE_BYTES: usize = 128 * 1024 * 1024;
 
+/// The size below which a file is never compacted.
+const COMPACTED_BYTES_MIN: u64 = 4 * 1024 * 1024;
+
 /// A table in one file, which the first write creates.
 #[derive(Debug)]
 pub struct RedbStorage {
+    /// Empty for a table in memory.
     path: PathBuf,
     state: Mutex<FileState>,
+    /// The bytes that writes have freed since the file was last measured. It starts high, since that is not known.
+    freed_bytes: AtomicU64,
+    /// False until this process has staged rows. Those of an earlier one are abandoned.
+    has_staged: AtomicBool,
 }
 
 #[derive(Debug)]
 enum FileState {
     /// The file was not opened yet, or there is none.
     Unopened,
-    Open(Arc<Database>),
+    /// Only a compaction takes the write lock.
+    Open(Arc<RwLock<Database>>),
     /// An operation has failed, after which redb must be reopened.
     Failed,
     Closed,
@@ -37,11 +48,37 @@ enum FileState {
 impl RedbStorage {
     /// Uses the file at this path. Nothing is read yet.
     pub fn new(path: PathBuf) -> RedbStorage {
-        RedbStorage { path, state: Mutex::new(FileState::Unopened) }
+        let (freed_bytes, has_staged) = (AtomicU64::new(u64::MAX), AtomicBool::new(false));
+        RedbStorage { path, state: Mutex::new(FileState::Unopened), freed_bytes, has_staged }
+    }
+
+    pub(crate) fn in_memory() -> RedbStorage {
+        let database = Database::builder().create_with_backend(InMemoryBackend::new()).expect("memory does not fail");
+        let state = Mutex::new(FileState::Open(Arc::new(RwLock::new(database))));
+        RedbStorage { state, ..RedbStorage::new(PathBuf::new()) }
+    }
+
+    /// Shrinks the file if more than half of it is free. Reads wait meanwhile. Measuring it visits all pages, so that is
+    /// done only after an eighth has been freed.
+    fn compact_if_sparse(&self, freed_bytes: u64) -> io::Result<()> {
+        let (file_bytes, freed_bytes) =
+            (self.disk_bytes(), self.freed_bytes.load(Ordering::Relaxed).saturating_add(freed_bytes));
+        let is_due = file_bytes >= COMPACTED_BYTES_MIN && freed_bytes >= file_bytes / 8;
+        self.freed_bytes.store(if is_due { 0 } else { freed_bytes.min(file_bytes) }, Ordering::Relaxed);
+        if !is_due {
+            return Ok(());
+        }
+        self.run(false, |database| {
+            let stats = database.read().begin_write()?.stats()?;
+            if 2 * (stats.stored_bytes() + stats.metadata_bytes()) < file_bytes {
+                database.write().compact(CompactionMode::Balanced)?;
+            }
+            Ok(())
+        })
     }
 
     /// The open database. `None` if there is no file, and none may be created.
-    fn database(&self, may_create: bool) -> Result<Option<Arc<Database>>, redb::Error> {
+    fn database(&self, may_create: bool) -> Result<Option<Arc<RwLock<Database>>>, redb::Error> {
         let mut state = self.state.lock();
         match &*state {
             FileState::Open(database) => return Ok(Some(Arc::clone(database))),
@@ -54,8 +91,8 @@ impl RedbStorage {
         }
         let is_first = matches!(*state, FileState::Unopened);
         let mut builder = Database::builder();
-        let database =
-            Arc::new(builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(is_first).open(&self.path)?);
+        let database = builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(is_first).open(&self.path)?;
+        let database = Arc::new(RwLock::new(database));
         *state = FileState::Open(Arc::clone(&database));
         Ok(Some(database))
     }
@@ -73,7 +110,7 @@ impl RedbStorage {
     fn run<T: Default>(
         &self,
         may_create: bool,
-        operation: impl FnOnce(&Database) -> Result<T, redb::Error>,
+        operation: impl FnOnce(&RwLock<Database>) -> Result<T, redb::Error>,
     ) -> io::Result<T> {
         let Some(database) = self.database(may_create).map_err(into_io_error)? else { return Ok(T::default()) };
         operation(&database).map_err(|error| {
@@ -90,7 +127,7 @@ impl RedbStorage {
         table: TableDefinition<'_, K, V>,
         read: impl FnOnce(&redb::ReadOnlyTable<K, V>) -> Result<T, redb::Error>,
     ) -> io::Result<T> {
-        self.run(false, |database| match database.begin_read()?.open_table(table) {
+        self.run(false, |database| match database.read().begin_read()?.open_table(table) {
             Err(TableError::TableDoesNotExist(_)) => Ok(T::default()),
             table => read(&table?),
         })
@@ -98,6 +135,7 @@ impl RedbStorage {
 
     fn commit(&self, change: impl FnOnce(&WriteTransaction) -> Result<(), redb::Error>) -> io::Result<()> {
         self.run(true, |database| {
+            let database = database.read();
             let transaction = database.begin_write()?;
             change(&transaction)?;
             Ok(transaction.commit()?)
@@ -127,19 +165,30 @@ impl TableStorage for RedbStorage {
     }
 
     fn write(&self, index: u64, writes: &[TableWrite]) -> io::Result<()> {
+        let mut freed_bytes = 0;
         self.commit(|transaction| {
+            if !self.has_staged.load(Ordering::Relaxed) {
+                transaction.delete_table(STAGED_ROWS)?;
+            }
             let mut table = transaction.open_table(ROWS)?;
             for (key, value) in writes {
-                match value {
+                let old = match value {
                     Some(value) => table.insert(&key[..], &value[..])?,
                     None => table.remove(&key[..])?,
                 };
+                let size = |value: Option<&[u8]>| value.map_or(0, |value| key.len() + value.len());
+                freed_bytes += size(old.as_ref().map(|old| old.value())).saturating_sub(size(value.as_deref())) as u64;
             }
             set_index(transaction, index)
-        })
+        })?;
+        if let Err(error) = self.compact_if_sparse(freed_bytes) {
+            tracing::warn!(path = %self.path.display(), %error, "the file of entities could not be shrunk");
+        }
+        Ok(())
     }
 
     fn stage(&self, is_first: bool, rows: &[Row]) -> io::Result<()> {
+        self.has_staged.store(true, Ordering::Relaxed);
         self.commit(|transaction| {
             if is_first {
                 transaction.delete_table(STAGED_ROWS)?;
@@ -150,11 +199,20 @@ impl TableStorage for RedbStorage {
     }
 
     fn promote(&self, index: u64) -> io::Result<()> {
+        self.freed_bytes.store(u64::MAX, Ordering::Relaxed);
         self.commit(|transaction| {
             transaction.delete_table(ROWS)?;
             transaction.rename_table(STAGED_ROWS, ROWS)?;
             set_index(transaction, index)
         })
+    }
+
+    fn disk_bytes(&self) -> u64 {
+        self.path.metadata().map_or(0, |metadata| metadata.len())
+    }
+
+    fn is_fast(&self) -> bool {
+        self.path.as_os_str().is_empty()
     }
 
     fn close(&self) {
@@ -216,6 +274,20 @@ mod tests {
         storage.promote(9).unwrap();
         assert_eq!(rows(&storage, ""), ["x=3", "y=4"]);
         assert_eq!(storage.index().unwrap(), Some(9));
+    }
+
+    #[test]
+    fn the_file_shrinks_when_rows_are_deleted() {
+        let directory = tempfile::tempdir().unwrap();
+        let storage = RedbStorage::new(directory.path().join("table"));
+        let writes = |keys: std::ops::Range<u32>, value: Option<Bytes>| {
+            keys.map(|key| (format!("{key:03}").into(), value.clone())).collect::<Vec<TableWrite>>()
+        };
+        storage.write(1, &writes(0..200, Some(vec![7; 60_000].into()))).unwrap();
+        assert!(storage.disk_bytes() > 12_000_000);
+        storage.write(2, &writes(0..190, None)).unwrap();
+        assert!(storage.disk_bytes() < 2_500_000, "{}", storage.disk_bytes());
+        assert_eq!(storage.get(b"199").unwrap().unwrap(), [7; 60_000][..]);
     }
 
     #[test]

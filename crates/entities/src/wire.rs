@@ -3,9 +3,11 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 use starling_core::ids::NodeId;
+use starling_core::protocol::EntityLoad;
 
 use crate::error::EntityError;
 use crate::ids::{EntityId, Epoch, MessageId};
+use crate::mail::{MailChange, Post};
 use crate::receipts::Outcome;
 
 /// Decodes the next item of a frame. `None` if the frame is malformed.
@@ -43,7 +45,8 @@ pub(crate) struct Request<'a> {
     /// The sender's lowest sequence number for this entity that still needs an answer.
     pub(crate) first_unanswered: u64,
     pub(crate) timeout_ms: u32,
-    /// True if another copy may still arrive. The receipt is then stored even if the state does not change.
+    /// True if another copy may still arrive, or an earlier one may have crashed its host. The receipt is then stored
+    /// even if the state does not change.
     pub(crate) is_resent: bool,
     pub(crate) message: &'a str,
     #[serde(serialize_with = "serialize_bytes")]
@@ -104,6 +107,10 @@ pub(crate) enum ToCoordinator {
     Subscribe(Bytes),
     /// The node has applied the topic filters of this version.
     FiltersSeen(u64),
+    /// A batch with mail, which [`FromCoordinator::MailBatchDone`] answers. Since protocol 12.
+    MailBatch(Batch, BatchMail),
+    /// The load of each type of the [`Join`]. Since protocol 12.
+    Loads(Vec<EntityLoad>),
 }
 
 /// The types that a node can host, and the shards that it still holds.
@@ -131,6 +138,32 @@ pub(crate) struct Batch {
     /// The index of a fence, and a key.
     pub(crate) loads: Vec<(u32, String)>,
     pub(crate) writes: Vec<Write>,
+}
+
+/// The mail of a [`Batch`].
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct BatchMail {
+    /// The index of a write, and a change that is committed with it.
+    pub(crate) changes: Vec<(u32, MailChange)>,
+    /// The index of a fence, a key, and the id after which its inbox is read.
+    pub(crate) reads: Vec<(u32, String, MessageId)>,
+}
+
+/// The next posts of an entity.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct InboxPage {
+    pub(crate) posts: Vec<(MessageId, Post)>,
+    pub(crate) has_more: bool,
+}
+
+/// Whether a cluster takes posts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum MailState {
+    /// A node may speak protocol 11.
+    #[default]
+    Unsupported,
+    Open,
+    Full,
 }
 
 /// Replaces or deletes the record of an entity.
@@ -178,6 +211,11 @@ pub(crate) enum FromCoordinator {
         entity: EntityId,
         now_ms: u64,
     },
+    /// Has the pages of the first reads. The host repeats the others. Since protocol 12, as are the following.
+    MailBatchDone(BatchDone, Vec<InboxPage>),
+    /// The entity has posts.
+    Mail(EntityId),
+    MailState(MailState),
 }
 
 /// The owners of all shards of a type.

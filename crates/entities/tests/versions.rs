@@ -11,6 +11,7 @@ use futures::{FutureExt, SinkExt, StreamExt};
 use serde::{Deserialize, Serialize};
 use starling_core::ids::{NodeId, Term};
 use starling_core::ledger::Entry;
+use starling_core::wire::PROTOCOL_VERSION;
 use starling_entities::embed::{ConnectError, Connection, EntityService, Environment, RedbStorage, ServiceConfig};
 use starling_entities::{Accepts, Context, Durable, Entity, EntityError, Handler, StoredState, entity};
 use starling_quorum::{Quorum, QuorumConfig, Transport, TransportError};
@@ -94,13 +95,18 @@ impl Environment for Loopback {
         let end = |sink: mpsc::Sender<Bytes>, stream: mpsc::Receiver<Bytes>| Connection {
             sink: Box::pin(sink.sink_map_err(drop)),
             stream: stream.boxed(),
+            protocol: PROTOCOL_VERSION,
         };
         let ((requests, incoming), (responses, answers)) = (mpsc::channel(16), mpsc::channel(16));
         self.0.get().unwrap().serve_session(self.node(), end(responses, incoming));
         ready(Ok(end(requests, answers))).boxed()
     }
 
-    fn check_protocol(&self) -> BoxFuture<'static, Result<(), ConnectError>> {
+    fn connect_as_admin(&self) -> BoxFuture<'static, Result<Connection, ConnectError>> {
+        unreachable!("there is no operator")
+    }
+
+    fn check_protocol(&self, _: u32, _: Vec<NodeId>) -> BoxFuture<'static, Result<(), ConnectError>> {
         ready(Ok(())).boxed()
     }
 }
@@ -108,7 +114,7 @@ impl Environment for Loopback {
 impl Loopback {
     /// Runs a program with the type `E` for one deposit.
     async fn deposit<E: Accepts<Deposit, Reply = u64>>(&self, amount: u64) -> Result<u64, String> {
-        let config = ServiceConfig { types: vec![E::definition()], is_host: true, quorum: None, is_fencing: true };
+        let config = ServiceConfig::new(vec![E::definition()]);
         let service = EntityService::start(Box::new(self.clone()), config);
         let outcome = service.entities().entity::<E>("ada").send(Deposit(amount)).await;
         service.close();
@@ -127,7 +133,7 @@ async fn a_state_is_migrated_or_refused_but_never_reset() {
     let quorum = Quorum::start(config, Arc::new(leader.clone())).await.unwrap();
     quorum.bootstrap().await.unwrap();
     quorum.propose(Entry::Founded(Term::before_founding(1, 0))).await.unwrap();
-    let config = ServiceConfig { types: Vec::new(), is_host: false, quorum: Some(quorum), is_fencing: true };
+    let config = ServiceConfig { is_host: false, quorum: Some(quorum), ..ServiceConfig::new(Vec::new()) };
     leader.0.get_or_init(|| EntityService::start(Box::new(leader.clone()), config));
 
     assert_eq!(leader.deposit::<InEuros>(7).await, Ok(7));

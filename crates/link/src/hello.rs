@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_core::coordination::SessionId;
 use starling_core::ids::{Attempt, ClientId, NodeId, TaskId, Term, WorkerId};
-use starling_core::protocol::V11;
+use starling_core::protocol::{V11, V12};
 use starling_core::wire::{KindInfo, WorkerInfo};
 use starling_remote::Actors;
 use starling_runtime::mesh::{Access, Link, LinkTerms, Mesh, MeshError};
@@ -71,6 +71,11 @@ pub enum Hello {
     /// To any node but a client: requests the metrics of the node's actors. The answer is a list of
     /// [`ActorMetrics`](starling_remote::ActorMetrics).
     ActorMetrics,
+    /// To the leader: an operator's request about entities follows.
+    EntityAdmin,
+    /// To a node that can lead: requests its report on entities. The answer is an optional
+    /// [`EntityOverview`](starling_core::protocol::EntityOverview), which only the leader has.
+    EntityOverview,
 }
 
 impl Hello {
@@ -94,6 +99,8 @@ impl Hello {
             Hello::Snapshots => LinkTerms::new("the snapshots of actors", Worker, Worker).since(V11),
             Hello::AcceptSnapshot { .. } => LinkTerms::new("restoring an actor", Client, Full).since(V11),
             Hello::ActorMetrics => LinkTerms::new("the metrics of actors", Viewer, Worker).since(V11),
+            Hello::EntityAdmin => LinkTerms::new("managing entities", Full, Full).since(V12),
+            Hello::EntityOverview => LinkTerms::new("the metrics of entities", Viewer, Full).since(V12),
             Hello::Status
             | Hello::Data
             | Hello::WhoHas { .. }

@@ -116,7 +116,10 @@ pub async fn join_any(mesh: &Mesh, addrs: &[Multiaddr]) -> Result<Option<Multiad
                 return Ok(Some(addr.clone()));
             }
             Err(error) => {
-                tracing::warn!(%addr, %error, "could not join");
+                // One list of addresses may serve all nodes.
+                if !matches!(error, MeshError::Itself { .. }) {
+                    tracing::warn!(%addr, %error, "could not join");
+                }
                 first_error.get_or_insert(error);
             }
         }

@@ -40,6 +40,21 @@ pub struct Leaders {
     departed: Arc<Mutex<BTreeSet<NodeId>>>,
     /// True if the leader that responded last can restart with the same identity.
     may_restart: Arc<AtomicBool>,
+    clusters: Arc<Mutex<Clusters>>,
+}
+
+/// The exceptions from the rule that the latest term counts, and so the youngest cluster.
+#[derive(Debug, Default)]
+struct Clusters {
+    /// The only cluster that this node may follow.
+    bound_to: Option<u64>,
+    /// The younger cluster that this node has left for an older one. Hearsay about its leaders is ignored.
+    left: Option<u64>,
+}
+
+/// Identifies the cluster of a term.
+fn cluster_of(term: Term) -> u64 {
+    term.0 - term.number()
 }
 
 impl Default for Leaders {
@@ -51,7 +66,38 @@ impl Default for Leaders {
 impl Leaders {
     /// Creates the tracker, with no known leader.
     pub fn new() -> Leaders {
-        Leaders { latest: Arc::new(watch::Sender::new(None)), departed: Arc::default(), may_restart: Arc::default() }
+        Leaders {
+            latest: Arc::new(watch::Sender::new(None)),
+            departed: Arc::default(),
+            may_restart: Arc::default(),
+            clusters: Arc::default(),
+        }
+    }
+
+    /// Makes this node follow only the cluster of this term, or with `None` any.
+    pub fn bind(&self, term: Option<Term>) {
+        let mut clusters = self.clusters.lock();
+        clusters.bound_to = term.map(cluster_of);
+        let is_foreign =
+            |(known, _): &mut (Term, NodeId)| term.is_some_and(|term| cluster_of(term) != cluster_of(*known));
+        self.latest.send_if_modified(|latest| latest.take_if(is_foreign).is_some());
+    }
+
+    /// Decides whether to follow a node that has answered as the leader of `term`. An older cluster is followed only
+    /// while the known leader has failed.
+    fn accepts_answer(&self, term: Term, has_known_leader_failed: bool) -> bool {
+        let mut clusters = self.clusters.lock();
+        if let Some(cluster) = clusters.bound_to {
+            return cluster == cluster_of(term) && self.is_current(term);
+        }
+        clusters.left.take_if(|left| *left == cluster_of(term));
+        if let Some((known, _)) = self.known().filter(|(known, _)| cluster_of(*known) > cluster_of(term))
+            && has_known_leader_failed
+        {
+            clusters.left = Some(cluster_of(known));
+            self.latest.send_replace(None);
+        }
+        self.is_current(term)
     }
 
     /// Records that a member has joined.
@@ -84,6 +130,10 @@ impl Leaders {
 
     /// Records that a node leads, or has led, in this term. Older terms than the known one are ignored.
     pub fn observe_leader(&self, term: Term, node: NodeId) {
+        let (clusters, cluster) = (self.clusters.lock(), Some(cluster_of(term)));
+        if clusters.bound_to.map_or(clusters.left == cluster, |bound_to| Some(bound_to) != cluster) {
+            return;
+        }
         self.latest.send_if_modified(|latest| {
             let is_newer = latest.is_none_or(|(latest, _)| latest < term);
             if is_newer {
@@ -151,7 +201,7 @@ impl Leaders {
         let mut requests = FuturesUnordered::new();
         // The nodes that were asked in this round, or that have not answered yet.
         let mut contacted = Vec::new();
-        let mut pending = BTreeSet::new();
+        let (mut pending, mut followers) = (BTreeSet::new(), BTreeSet::new());
         let mut leader_updates = self.latest.subscribe();
         loop {
             let next = self.next_candidate(mesh, &contacted);
@@ -180,15 +230,18 @@ impl Leaders {
             };
             pending.remove(&node);
             any_answered |= matches!(answer, Ok(Ok(_)));
+            let has_leader_failed =
+                self.known().is_some_and(|(_, leader)| followers.contains(&leader) || mesh.member(leader).is_none());
             match answer {
                 Ok(Ok((_, Welcome::Refused(LinkRefusal::NotScheduler { leader })))) => {
+                    followers.insert(node);
                     if let Some((term, leader)) = leader {
                         self.observe_leader(term, leader);
                     }
                 }
                 Ok(Ok((link, welcome))) => match welcome.term() {
-                    Some(term) if !self.is_current(term) => {
-                        tracing::warn!(%node, term = term.number(), "ignored a scheduler of an older term");
+                    Some(term) if !self.accepts_answer(term, has_leader_failed) => {
+                        tracing::warn!(%node, term = term.number(), "ignored a scheduler of an older term, or of a foreign cluster");
                     }
                     Some(term) => {
                         self.observe_leader(term, node);
@@ -282,6 +335,22 @@ mod tests {
         assert!(leaders.is_current(Term(4)) && !leaders.is_current(Term(3)));
         leaders.observe_leader(Term(5), b);
         assert_eq!(leaders.known(), Some((Term(5), b)));
+    }
+
+    #[test]
+    fn a_younger_cluster_is_followed_unless_the_node_is_bound_or_its_leader_has_failed() {
+        let [older, younger] =
+            [1, 2].map(|seconds| (Term::before_founding(seconds, 0).after(1), NodeId([seconds as u8; 32])));
+        let leaders = Leaders::new();
+        leaders.observe_leader(younger.0, younger.1);
+        assert!(!leaders.accepts_answer(older.0, false) && leaders.accepts_answer(older.0, true));
+        [older, younger].into_iter().for_each(|(term, node)| leaders.observe_leader(term, node));
+        assert_eq!(leaders.known(), Some(older));
+        assert!(leaders.accepts_answer(younger.0, false));
+        leaders.observe_leader(younger.0, younger.1);
+        leaders.bind(Some(older.0));
+        leaders.observe_leader(younger.0, younger.1);
+        assert!(leaders.known().is_none() && !leaders.accepts_answer(younger.0, true));
     }
 
     #[tokio::test]

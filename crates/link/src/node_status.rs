@@ -30,7 +30,8 @@ pub struct QuorumStatus {
     pub voters: Vec<NodeId>,
     /// The nodes that have a copy of the log without a vote.
     pub learners: Vec<NodeId>,
-    /// The voters that cannot vote, as the node last knew them. They are down, or cannot write to their disks.
+    /// The voters that cannot vote, as the node last knew them. They are down, cannot write to their disks, or lack
+    /// recent changes of entities.
     pub away: Vec<MemberStatus>,
     /// A problem that an operator should know of.
     pub problem: Option<String>,

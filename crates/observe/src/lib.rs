@@ -22,6 +22,7 @@
 mod access;
 mod actors;
 mod assets;
+mod entities;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
 mod listener;

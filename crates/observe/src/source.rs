@@ -14,7 +14,7 @@ use starling_actors::{
 };
 use starling_core::explain::Explanation;
 use starling_core::ids::{JobId, NodeId, TaskId};
-use starling_core::protocol::ExchangeStats;
+use starling_core::protocol::{EntityOverview, ExchangeStats};
 use starling_core::query::{FunctionProgress, JobGraph, NbytesOf};
 use starling_core::scaling::{Demand, TARGET_DURATION};
 use starling_core::share::JobShare;
@@ -62,6 +62,10 @@ impl From<CoordinationError> for SourceError {
 pub(crate) trait DashboardSource: Send + Sync + 'static {
     /// The state of the cluster as this node sees it. Does not need a leader.
     fn status(&self) -> NodeStatus;
+    /// The reason why this node is not ready, if it is not.
+    fn not_ready(&self) -> Option<String>;
+    /// The reason why the cluster needs this node, if it does.
+    fn unsafe_to_stop(&self) -> Option<String>;
     /// Describes the failures that a cluster with this status would not survive, in sentences.
     fn losses(&self, status: &NodeStatus) -> Vec<String>;
     async fn info(&self) -> Result<SchedulerInfo, SourceError>;
@@ -88,6 +92,8 @@ pub(crate) trait DashboardSource: Send + Sync + 'static {
     async fn actors(&self) -> Result<Vec<ActorStatus>, SourceError>;
     /// The metrics of the actors on the nodes that respond.
     async fn actor_metrics(&self) -> Result<Vec<HostMetrics>, SourceError>;
+    /// `None` if the cluster has no entities.
+    async fn entities(&self) -> Result<Option<EntityOverview>, SourceError>;
     /// The metrics of the workers that respond. Does not involve the scheduler.
     async fn vitals(&self) -> Result<Vec<WorkerVitals>, SourceError>;
     /// The recent warnings and errors of these nodes, omitting unresponsive nodes. Does not need a leader.
@@ -131,6 +137,20 @@ impl DashboardSource for ClusterSource {
         match &self.handle {
             ClusterHandle::Node(node) => node.status(),
             ClusterHandle::Client(_, status) => status.read().clone(),
+        }
+    }
+
+    fn not_ready(&self) -> Option<String> {
+        match &self.handle {
+            ClusterHandle::Node(node) => node.check_ready().err().map(|reason| reason.to_string()),
+            ClusterHandle::Client(..) => None,
+        }
+    }
+
+    fn unsafe_to_stop(&self) -> Option<String> {
+        match &self.handle {
+            ClusterHandle::Node(node) => node.check_safe_to_stop().err().map(|reason| reason.to_string()),
+            ClusterHandle::Client(..) => None,
         }
     }
 
@@ -210,6 +230,10 @@ impl DashboardSource for ClusterSource {
     async fn actor_metrics(&self) -> Result<Vec<HostMetrics>, SourceError> {
         let hosts = self.cluster().await?.actor_metrics().await.into_iter();
         Ok(hosts.map(|(member, actors)| HostMetrics { node: member.node, name: member.info.name, actors }).collect())
+    }
+
+    async fn entities(&self) -> Result<Option<EntityOverview>, SourceError> {
+        Ok(self.cluster().await?.entity_overview().await)
     }
 
     async fn vitals(&self) -> Result<Vec<WorkerVitals>, SourceError> {

@@ -13,7 +13,7 @@ use starling_actors::{
 };
 use starling_core::explain::{Explanation, Why};
 use starling_core::ids::{Attempt, JobId, KindId, NodeId, TaskId, Term, Time, WorkerId};
-use starling_core::protocol::ExchangeStats;
+use starling_core::protocol::{EntityHost, EntityLoad, EntityOverview, EntityTypeOverview, ExchangeStats};
 use starling_core::query::{FunctionProgress, GraphNode, JobGraph, NbytesOf, WorkerReport};
 use starling_core::scaling::{Demand, WorkerLoad};
 use starling_core::share::JobShare;
@@ -54,6 +54,14 @@ impl DashboardSource for FakeCluster {
             quorum: None,
             members: vec![member],
         }
+    }
+
+    fn not_ready(&self) -> Option<String> {
+        None
+    }
+
+    fn unsafe_to_stop(&self) -> Option<String> {
+        Some("it is the only voter".to_owned())
     }
 
     fn losses(&self, _: &NodeStatus) -> Vec<String> {
@@ -181,6 +189,16 @@ impl DashboardSource for FakeCluster {
         (totals.name, totals.type_name) = ("totals".to_owned(), "services::Total".to_owned());
         (totals.handled, totals.handling_times.counts[1]) = (3, 3);
         Ok(vec![HostMetrics { node: NODE, name: "alpha".to_owned(), actors: vec![totals] }])
+    }
+
+    async fn entities(&self) -> Result<Option<EntityOverview>, SourceError> {
+        let (mut overview, mut cart) = (EntityOverview::default(), EntityTypeOverview::default());
+        let (mut host, mut load) = (EntityHost::default(), EntityLoad::default());
+        load.stuck = 2;
+        (host.node, host.version, host.load) = (NODE, 1, Some(load));
+        (cart.name, cart.version, cart.hosts) = ("cart".to_owned(), 1, vec![host, EntityHost::default()]);
+        (overview.types, overview.dead_letters, overview.lagging) = (vec![cart], 3, vec![NODE]);
+        Ok(Some(overview))
     }
 
     async fn vitals(&self) -> Result<Vec<WorkerVitals>, SourceError> {
@@ -347,6 +365,15 @@ async fn prometheus_metrics_include_process_memory() {
     let text = get(&dashboard().await, "/metrics").await.1;
     let labels = format!("{{node=\"{NODE}\",name=\"alpha\"}}");
     assert!(text.contains(&format!("starling_worker_process_memory_bytes{labels} 900\n")), "{text}");
+}
+
+#[tokio::test]
+async fn entities_have_metrics_and_a_needed_voter_is_not_safe_to_stop() {
+    let dashboard = dashboard().await;
+    let text = get(&dashboard, "/metrics").await.1;
+    let stuck = format!("starling_entity_stuck_handlers{{type=\"cart\",node=\"{NODE}\",name=\"alpha\"}} 2\n");
+    assert!(text.contains(&stuck) && text.contains("starling_entity_dead_letters 3\n"), "{text}");
+    assert_eq!(get(&dashboard, "/safe-to-stop").await, (503, "it is the only voter\n".to_owned()));
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use crate::raft::{AppendRequest, AppendResponse, LogId, RaftSnapshot, SnapshotRe
 use crate::shared::QuorumShared;
 use crate::store::ClusterId;
 use crate::table::TablePage;
-use crate::wire::{self, QuorumAnswer, QuorumRefusal, QuorumRequest};
+use crate::wire::{self, QuorumAnswer, QuorumRefusal, QuorumRequest, RequestEnvelope};
 
 /// The chunks of a snapshot that have arrived so far.
 #[derive(Default)]
@@ -29,10 +29,17 @@ impl QuorumShared {
     }
 
     async fn handle_request(&self, from: NodeId, request: &[u8]) -> Result<QuorumAnswer, QuorumRefusal> {
+        let envelope = wire::decode_request(from, request);
+        if let Some(RequestEnvelope { request: QuorumRequest::Summary(theirs), cluster, .. }) = &envelope {
+            if self.store.hard_state().cluster.is_some_and(|own| own != *cluster) {
+                self.on_summary(from, Some(*theirs));
+            }
+            return Ok(QuorumAnswer::Summary(self.summary()));
+        }
         if self.problem().is_some() {
             return Err(QuorumRefusal::Stopped);
         }
-        let envelope = wire::decode_request(from, request).ok_or(QuorumRefusal::Malformed)?;
+        let envelope = envelope.ok_or(QuorumRefusal::Malformed)?;
         if envelope.needs_table() && self.rpc.table.is_none() {
             self.rpc.report_problem(format!("this node {NO_TABLE_STORAGE}"));
             return Err(QuorumRefusal::NoTableStorage);
@@ -46,6 +53,7 @@ impl QuorumShared {
                 let answer = self.append(append).await?;
                 if has_quorum && !matches!(answer, AppendResponse::HigherVote(_)) {
                     self.rpc.lease.leader_has_quorum(Instant::now());
+                    *self.rpc.lagging.lock() = envelope.lagging;
                 }
                 Ok(QuorumAnswer::Heartbeat(answer))
             }
@@ -61,6 +69,8 @@ impl QuorumShared {
             QuorumRequest::PreVote(last) => Ok(QuorumAnswer::PreVote(self.grants_pre_vote(last, Instant::now()))),
             QuorumRequest::HasTableStorage => Ok(QuorumAnswer::HasTableStorage(self.rpc.table.is_some())),
             QuorumRequest::TablePage(page) => self.table_page(page).await,
+            QuorumRequest::Leave { is_pinned } => Ok(QuorumAnswer::Leave(self.on_leave(from, is_pinned))),
+            QuorumRequest::Summary(_) => Err(QuorumRefusal::Malformed),
         }
     }
 
@@ -107,11 +117,7 @@ impl QuorumShared {
             tracing::info!(leader = %from, "joining the quorum of this leader");
             return self.store.save_cluster(cluster).await.map_err(|_| QuorumRefusal::Stopped);
         }
-        let path = self.store.path();
-        self.rpc.report_problem(format!(
-            "this node's data directory {path} belongs to another cluster than node {from}: start one of them with \
-             another --data-dir"
-        ));
+        self.rpc.note_stranger(from);
         Err(QuorumRefusal::OtherCluster)
     }
 

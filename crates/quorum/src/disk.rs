@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::error::QuorumError;
+
 /// Durable storage for a few named files. After a successful call the data survives a crash. After a failed call any
 /// part of it may have been written. A call that fails for lack of space ([`io::ErrorKind::StorageFull`],
 /// [`io::ErrorKind::QuotaExceeded`]) is retried later.
@@ -18,6 +20,10 @@ pub trait Disk: Send + 'static {
     fn read(&mut self, name: &str) -> io::Result<Option<Vec<u8>>>;
     /// Replaces the file atomically: after a crash it has either the old or the new content.
     fn replace(&mut self, name: &str, content: &[u8]) -> io::Result<()>;
+    /// Replaces the file's content with one of the same length. A power failure may lose or tear the change.
+    fn overwrite(&mut self, name: &str, content: &[u8]) -> io::Result<()> {
+        self.replace(name, content)
+    }
     /// Appends to the file. A crash may leave a part of the data at its end.
     fn append(&mut self, name: &str, data: &[u8]) -> io::Result<()>;
     /// Truncates the file to `len` bytes.
@@ -43,7 +49,12 @@ impl DirectoryDisk {
     /// Opens and locks the directory, and creates it if it is missing. The error is [`io::ErrorKind::WouldBlock`] if
     /// another process has locked it.
     pub fn open(path: &Path) -> io::Result<DirectoryDisk> {
-        std::fs::create_dir_all(path)?;
+        if !path.try_exists()? {
+            std::fs::create_dir_all(path)?;
+            // The directory and its parent may both be new. One that cannot be opened is not.
+            let mut ancestors = path.ancestors().skip(1).take(2).filter_map(|ancestor| File::open(ancestor).ok());
+            ancestors.try_for_each(|ancestor| ancestor.sync_all())?;
+        }
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(path.join("lock"))?;
         match lock.try_lock() {
             Ok(()) => Ok(DirectoryDisk { path: path.to_owned(), append_file: None, _lock: lock }),
@@ -71,6 +82,15 @@ impl DirectoryDisk {
     }
 }
 
+/// As [`DirectoryDisk::open`], with an error that names the directory and the remedy.
+pub fn lock_directory(path: &Path) -> Result<DirectoryDisk, QuorumError> {
+    let place = path.display().to_string();
+    DirectoryDisk::open(path).map_err(|source| match source.kind() {
+        io::ErrorKind::WouldBlock => QuorumError::InUse { place },
+        _ => QuorumError::Io { place, source },
+    })
+}
+
 impl Disk for DirectoryDisk {
     fn read(&mut self, name: &str) -> io::Result<Option<Vec<u8>>> {
         match std::fs::read(self.path.join(name)) {
@@ -96,6 +116,10 @@ impl Disk for DirectoryDisk {
         written?;
         std::fs::rename(&temp_path, self.path.join(name))?;
         self.sync_directory()
+    }
+
+    fn overwrite(&mut self, name: &str, content: &[u8]) -> io::Result<()> {
+        OpenOptions::new().create(true).truncate(false).write(true).open(self.path.join(name))?.write_all(content)
     }
 
     fn append(&mut self, name: &str, data: &[u8]) -> io::Result<()> {

@@ -12,30 +12,29 @@ use starling_core::ids::NodeId;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use crate::compaction::Compaction;
+use crate::conflict::Resolution;
 use crate::members;
 use crate::node::configs;
 use crate::raft::{AppendResponse, Metrics, Vote};
 use crate::shared::QuorumShared;
 use crate::wire::{QuorumAnswer, QuorumRequest};
 
-/// The number of log entries that triggers a snapshot, regardless of their size.
-const LOG_ENTRIES_MAX: u64 = 10_000;
-
-/// The size of the log above which snapshots follow each other without the usual pause.
-const LOG_BYTES_URGENT: u64 = 96 << 20;
-
-/// The size up to which a leader keeps the log for a member that lags, which would otherwise need the whole table.
-const LOG_BYTES_RETAINED: u64 = 192 << 20;
-
-/// The size of the log above which writes to the table wait.
-pub(crate) const LOG_BYTES_STALL: u64 = 256 << 20;
-
 /// The number of this driver's heartbeats per openraft heartbeat. Openraft's heartbeats carry the commit index, in case
 /// a follower has missed it.
 const HEARTBEATS_PER_RAFT_HEARTBEAT: u32 = 4;
 
-/// Runs until openraft has stopped, or until this task is aborted.
-pub(crate) async fn run(shared: Arc<QuorumShared>) {
+/// The reason why the driver has returned.
+#[derive(PartialEq, Eq)]
+pub(crate) enum DriverEnd {
+    /// Openraft has stopped.
+    Stopped,
+    /// The node must [abandon](Resolution::Abandon) its cluster.
+    Abandoned,
+}
+
+/// Runs until the node must stop or start again, or until this task is aborted.
+pub(crate) async fn run(shared: Arc<QuorumShared>) -> DriverEnd {
     let mut metrics = shared.metrics.clone();
     let mut driver = QuorumDriver::new(shared);
     loop {
@@ -50,12 +49,19 @@ pub(crate) async fn run(shared: Arc<QuorumShared>) {
             () = sleep_until(tick.min(driver.wake_at)) => {}
         }
         metrics.mark_unchanged();
-        if driver.shared.is_running() {
+        let resolution = driver.shared.resolution.lock().take();
+        match resolution {
+            Some(Resolution::Abandon) => return DriverEnd::Abandoned,
+            Some(Resolution::Halt(reason)) => driver.shared.halt(reason).await,
+            None => {}
+        }
+        if driver.shared.is_running() && driver.shared.store.halted().is_none() {
             driver.step(Instant::now()).await;
         }
         driver.shared.update_view();
     }
     driver.shared.update_view();
+    DriverEnd::Stopped
 }
 
 /// The outcome of a background task of the driver.
@@ -84,8 +90,9 @@ struct QuorumDriver {
     is_pre_voting: bool,
     is_changing_members: bool,
     member_change_at: Instant,
-    /// The time at which the last snapshot was requested.
-    snapshot_at: Option<Instant>,
+    compaction: Compaction,
+    /// The earliest time at which nodes of other clusters are asked again.
+    strangers_at: Instant,
     /// The term that `leading_since` and `last_answers` belong to.
     term: u64,
     /// The time at which this node began to lead in `term`.
@@ -113,7 +120,8 @@ impl QuorumDriver {
             is_pre_voting: false,
             is_changing_members: false,
             member_change_at: now,
-            snapshot_at: None,
+            compaction: Compaction::new(now),
+            strangers_at: now,
             term: 0,
             leading_since: now,
             last_answers: BTreeMap::new(),
@@ -147,39 +155,30 @@ impl QuorumDriver {
         } else {
             self.transfer_ready_since = None;
             *self.shared.transfer_deadline.lock() = None;
+            self.shared.leaving.lock().clear();
             self.step_as_follower(&metrics, now);
         }
-        self.compact_log(&metrics, now).await;
+        self.ask_strangers(now);
+        self.compaction.step(&self.shared, &metrics, now).await;
+    }
+
+    fn ask_strangers(&mut self, now: Instant) {
+        if now < self.strangers_at {
+            return;
+        }
+        for node in std::mem::take(&mut *self.shared.rpc.strangers.lock()) {
+            self.strangers_at = now + self.shared.config.timeouts.heartbeat;
+            let shared = Arc::clone(&self.shared);
+            self.tasks.spawn(async move {
+                shared.exchange_summaries(node).await;
+                BackgroundOutcome::Nothing
+            });
+        }
     }
 
     /// Makes the next step run at this time at the latest.
     fn wake_by(&mut self, at: Instant) {
         self.wake_at = self.wake_at.min(at);
-    }
-
-    async fn compact_log(&mut self, metrics: &Metrics, now: Instant) {
-        let (bytes, entries) = self.shared.store.log_size();
-        if self.shared.store.disk_full().is_some() {
-            return;
-        }
-        let pause = Duration::from_secs(if bytes > LOG_BYTES_URGENT { 1 } else { 10 });
-        let is_due = self.snapshot_at.is_none_or(|at| now >= at + pause)
-            && (bytes > self.shared.config.log_bytes_max || entries > LOG_ENTRIES_MAX);
-        if is_due && !(bytes < LOG_BYTES_RETAINED && self.is_member_catching_up(metrics, now)) {
-            self.snapshot_at = Some(now);
-            // An error means that openraft has stopped, which the view reports.
-            let _ = self.shared.raft.trigger().snapshot().await;
-        }
-    }
-
-    /// Returns whether this node leads a cluster with a table, in which a responsive member lags.
-    fn is_member_catching_up(&self, metrics: &Metrics, now: Instant) -> bool {
-        let lease = self.shared.config.timeouts.lease;
-        let lags =
-            |node| self.shared.rpc.lease.has_acked(self.term, node, now, lease) && !self.is_ready(metrics, node, now);
-        self.shared.is_elected(metrics)
-            && self.shared.store.hard_state().needs_table()
-            && metrics.membership_config.nodes().any(|(node, _)| lags(*node))
     }
 
     async fn step_as_leader(&mut self, metrics: &Metrics, now: Instant) {
@@ -189,6 +188,8 @@ impl QuorumDriver {
             (self.leading_since, self.heartbeat_at, self.election_attempts, self.transfer_ready_since) =
                 (now, now, 0, None);
         }
+        let members = metrics.membership_config.nodes().map(|(node, _)| *node);
+        *self.shared.rpc.lagging.lock() = members.filter(|node| !self.is_ready(metrics, *node, now)).collect();
         let deadline = *self.shared.transfer_deadline.lock();
         if let Some(deadline) = deadline {
             if now < deadline {
@@ -241,6 +242,11 @@ impl QuorumDriver {
         let timeouts = self.shared.config.timeouts;
         let members: BTreeSet<NodeId> = metrics.membership_config.nodes().map(|(node, _)| *node).collect();
         self.last_answers.retain(|node, _| members.contains(node));
+        let has_returned = |node: NodeId, left_at: Instant| {
+            let since = now.saturating_duration_since(left_at + timeouts.lease);
+            self.shared.rpc.lease.has_acked(self.term, node, now, since)
+        };
+        self.shared.leaving.lock().retain(|node, left| members.contains(node) && !has_returned(*node, left.at));
         for node in members {
             let is_responsive = self.shared.rpc.lease.has_acked(self.term, node, now, timeouts.lease);
             let last_answer = self.last_answers.entry(node).or_insert(now);
@@ -258,7 +264,8 @@ impl QuorumDriver {
                 .get(&node)
                 .is_some_and(|last_answer| now.saturating_duration_since(*last_answer) >= timeouts.replace_voter_after)
         };
-        let change = members::next_change(metrics, &live, is_ready, is_gone, self.shared.config.voters_max);
+        let leaving = self.shared.leaving.lock().clone();
+        let change = members::next_change(metrics, &live, is_ready, is_gone, &leaving, self.shared.config.voters_max);
         let Some(change) = change else { return };
         tracing::info!(?change, "changing the quorum's membership");
         self.is_changing_members = true;

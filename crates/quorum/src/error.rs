@@ -27,8 +27,8 @@ pub enum QuorumError {
     /// A file is corrupt. Nothing was changed.
     #[error(
         "{place} is damaged ({what}): this node has acknowledged its contents to others, so it must not vote without \
-         it: restore the directory, or start the node as a new one with another --data-dir; a cluster with other \
-         voters continues meanwhile"
+         it: while the other voters run, start the node as a new one, with another --data-dir and with --join of one of \
+         them; without them, use `entities recover` on an intact directory, or `entities restore`"
     )]
     Damaged {
         /// The file.

@@ -21,15 +21,20 @@
 //! - `store`: the files, on a [`Disk`]. `record`: their record format. `log`, `machine`: openraft's storage traits.
 //! - `table`: the key-value table in which entities store their state.
 //! - `wire`, `network`: the RPC messages, their validation, and the RPC client. `members`: the choice of voters and
-//!   learners.
+//!   learners. `handover`: the vote of a node that leaves.
+//! - `compaction`: snapshots, and the length of the log. `conflict`: nodes of two clusters that meet. `recovery`: a new
+//!   cluster from the state of an old one.
 
 mod answer;
+mod compaction;
 mod config;
+mod conflict;
 mod disk;
 mod driver;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
+mod handover;
 #[cfg(test)]
 mod layout_tests;
 mod lease;
@@ -40,6 +45,7 @@ mod network;
 mod node;
 mod raft;
 mod record;
+mod recovery;
 mod shared;
 mod store;
 mod table;
@@ -47,11 +53,12 @@ mod view;
 mod wire;
 
 pub use config::{QuorumConfig, RaftTimeouts};
-pub use disk::{DirectoryDisk, Disk, MemoryDisk};
+pub use disk::{DirectoryDisk, Disk, MemoryDisk, lock_directory};
 pub use error::{ProposeError, QuorumError, TransportError};
 pub use network::Transport;
 pub use node::Quorum;
+pub use recovery::found_anew;
 pub use starling_core::election::{Rank, Reach};
-pub use table::{Row, TableError, TableStorage, TableWrite};
+pub use table::{METADATA_PREFIX, Row, TableError, TableStorage, TableWrite};
 pub use view::View;
 pub use wire::REQUEST_BYTES_MAX;

@@ -18,7 +18,7 @@ use crate::table::Table;
 pub(crate) struct AppliedLedger {
     state: Mutex<AppliedState>,
     /// The number of applied entries, which is one more than the index of the last one.
-    count: watch::Sender<u64>,
+    pub(crate) count: watch::Sender<u64>,
 }
 
 #[derive(Clone, Default)]
@@ -31,14 +31,18 @@ struct AppliedState {
 
 impl AppliedLedger {
     /// The ledger of a snapshot, or an empty one.
-    pub(crate) fn new(store: &QuorumStore, snapshot: Option<SavedSnapshot>) -> Result<AppliedLedger, QuorumError> {
+    pub(crate) fn new(
+        store: &QuorumStore,
+        snapshot: Option<SavedSnapshot>,
+        count: watch::Sender<u64>,
+    ) -> Result<AppliedLedger, QuorumError> {
         let state = match snapshot {
             None => AppliedState::default(),
             Some((meta, bytes)) => AppliedState::from_snapshot(meta, Arc::new(bytes)).map_err(|error| {
                 QuorumError::Damaged { place: format!("{}/{SNAPSHOT}", store.path()), what: error.to_string() }
             })?,
         };
-        let (count, _) = watch::channel(state.count());
+        count.send_replace(state.count());
         Ok(AppliedLedger { state: Mutex::new(state), count })
     }
 
@@ -66,8 +70,29 @@ impl AppliedLedger {
         Arc::clone(&self.state().ledger)
     }
 
-    pub(crate) fn count(&self) -> watch::Receiver<u64> {
-        self.count.subscribe()
+    /// The last membership that is known to be committed.
+    pub(crate) fn membership(&self) -> StoredMembership {
+        self.state().membership.clone()
+    }
+
+    /// Applies an entry, and passes its writes to the table.
+    pub(crate) fn apply(&self, entry: RaftEntry, table: Option<&Table>) {
+        let mut state = self.state();
+        state.last = Some(entry.log_id);
+        match entry.payload {
+            EntryPayload::Blank => {}
+            EntryPayload::Normal(LedgerEntry::Table(batch)) => {
+                if let Some(table) = table.filter(|_| batch.term.0 == entry.log_id.leader_id.term) {
+                    table.apply(entry.log_id.index, &batch);
+                }
+                // This may copy the whole ledger.
+                if !state.ledger.has_table() {
+                    Arc::make_mut(&mut state.ledger).apply(LedgerEntry::Table(batch));
+                }
+            }
+            EntryPayload::Normal(change) => Arc::make_mut(&mut state.ledger).apply(change),
+            EntryPayload::Membership(members) => state.membership = StoredMembership::new(Some(entry.log_id), members),
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, AppliedState> {
@@ -139,29 +164,8 @@ impl RaftStateMachine<Types> for LedgerStateMachine {
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut results = Vec::new();
-        let mut state = self.applied.state();
-        for entry in entries {
-            state.last = Some(entry.log_id);
-            match entry.payload {
-                EntryPayload::Blank => {}
-                EntryPayload::Normal(LedgerEntry::Table(batch)) => {
-                    if let Some(table) = self.table.as_ref().filter(|_| batch.term.0 == entry.log_id.leader_id.term) {
-                        table.apply(entry.log_id.index, &batch);
-                    }
-                    // This may copy the whole ledger.
-                    if !state.ledger.has_table() {
-                        Arc::make_mut(&mut state.ledger).apply(LedgerEntry::Table(batch));
-                    }
-                }
-                EntryPayload::Normal(change) => Arc::make_mut(&mut state.ledger).apply(change),
-                EntryPayload::Membership(members) => {
-                    state.membership = StoredMembership::new(Some(entry.log_id), members);
-                }
-            }
-            results.push(());
-        }
-        self.applied.count.send_replace(state.count());
+        let results = entries.into_iter().map(|entry| self.applied.apply(entry, self.table.as_deref())).collect();
+        self.applied.count.send_replace(self.applied.state().count());
         Ok(results)
     }
 

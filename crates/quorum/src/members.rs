@@ -8,6 +8,7 @@ use starling_core::election::{Rank, Standing, next_voters};
 use starling_core::ids::NodeId;
 use tokio::time::timeout;
 
+use crate::handover::Departure;
 use crate::node::configs;
 use crate::raft::{Metrics, Raft};
 
@@ -15,7 +16,7 @@ use crate::raft::{Metrics, Raft};
 pub(crate) const LAG_ENTRIES_MAX: u64 = 8;
 
 /// The maximum number of voters and learners together.
-const MEMBERS_MAX: usize = 32;
+pub(crate) const MEMBERS_MAX: usize = 32;
 
 /// A membership change. Only one is in progress at a time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,12 +29,14 @@ pub(crate) enum MembershipChange {
     RemoveMembers(BTreeSet<NodeId>),
 }
 
-/// The next change that is due, if any. Nodes are removed only once the mesh has reported the live ones.
+/// The next change that is due, if any. Nodes are removed only once the mesh has reported the live ones. `leaving` has
+/// the nodes that have said so.
 pub(crate) fn next_change(
     metrics: &Metrics,
     live: &[(NodeId, Rank)],
     is_ready: impl Fn(NodeId) -> bool,
     is_gone: impl Fn(NodeId) -> bool,
+    leaving: &BTreeMap<NodeId, Departure>,
     voters_max: usize,
 ) -> Option<MembershipChange> {
     let voters = match configs(metrics) {
@@ -53,10 +56,17 @@ pub(crate) fn next_change(
         return Some(MembershipChange::AddLearners(new_learners));
     }
     let standing = |(node, rank): &(NodeId, Rank)| Standing { node: *node, rank: *rank, is_ready: is_ready(*node) };
-    let standings: Vec<Standing> = live.iter().filter(|(node, _)| members.contains(node)).map(standing).collect();
-    let gone = members.iter().copied().filter(|node| is_gone(*node)).collect();
+    let staying = live.iter().filter(|(node, _)| members.contains(node) && !leaving.contains_key(node));
+    let mut standings: Vec<Standing> = staying.map(standing).collect();
+    let gone: BTreeSet<NodeId> = members.iter().copied().filter(|node| is_gone(*node)).collect();
     if let Some(next) = next_voters(voters, &standings, &gone, voters_max) {
         return Some(MembershipChange::ReplaceVoters(next));
+    }
+    for (node, departure) in leaving.iter().filter(|(node, _)| voters.contains(node)) {
+        standings.retain(|other| departure.accepts(other.rank));
+        if let Some(next) = next_voters(voters, &standings, &BTreeSet::from([*node]), voters_max) {
+            return Some(MembershipChange::ReplaceVoters(next));
+        }
     }
     let removed: BTreeSet<NodeId> =
         gone.into_iter().filter(|node| !live.is_empty() && !voters.contains(node) && !is_live(node)).collect();

@@ -1,6 +1,6 @@
 //! The Raft RPC client, and openraft's network traits on top of a [`Transport`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +20,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::error::TransportError;
 use crate::lease::LeaderLease;
+use crate::members::MEMBERS_MAX;
 use crate::raft::{
     AppendRequest, AppendResponse, RaftSnapshot, SnapshotRequest, SnapshotResponse, Types, Vote, VoteRequest,
     VoteResponse,
@@ -48,6 +49,10 @@ pub(crate) struct QuorumRpc {
     pub(crate) retry_interval: Duration,
     /// Recent problems with other nodes, each with the time when it last occurred.
     pub(crate) problems: Mutex<BTreeMap<String, Instant>>,
+    /// The members that lag, as this leader or the last heartbeat has found them.
+    pub(crate) lagging: Mutex<Vec<NodeId>>,
+    /// The nodes of other clusters that the driver has yet to ask for their summaries.
+    pub(crate) strangers: Mutex<BTreeSet<NodeId>>,
 }
 
 /// The reason why a request got no answer.
@@ -73,32 +78,40 @@ const BYTES_PER_SECOND_MIN: u64 = 1024 * 1024;
 impl QuorumRpc {
     /// Sends a request and waits for its answer. The time limit grows with the size of the request.
     pub(crate) async fn send_request(&self, to: NodeId, message: QuorumRequest) -> Result<QuorumAnswer, CallError> {
+        match self.exchange(to, message).await? {
+            QuorumAnswer::Refused(refusal) => {
+                self.report_refusal(to, &refusal);
+                Err(CallError::Failed(format!("refused: {refusal:?}")))
+            }
+            answer => Ok(answer),
+        }
+    }
+
+    /// As [`send_request`](Self::send_request), but a refusal is an answer, and no problem.
+    pub(crate) async fn exchange(&self, to: NodeId, message: QuorumRequest) -> Result<QuorumAnswer, CallError> {
         let hard_state = self.store.hard_state();
         let cluster =
             hard_state.cluster.ok_or_else(|| CallError::Failed("this node belongs to no cluster yet".to_owned()))?;
-        let request = wire::encode_request(cluster, hard_state.log_format(), message).ok_or(CallError::TooLarge)?;
+        let request = wire::encode_request(cluster, hard_state.log_format(), message, &self.lagging.lock());
+        let request = request.ok_or(CallError::TooLarge)?;
         let time_limit = self.request_timeout + Duration::from_secs(request.len() as u64 / BYTES_PER_SECOND_MIN);
         let answer = timeout(time_limit, self.transport.call(to, request)).await;
         let answer = answer.map_err(|_| CallError::TimedOut(time_limit))?;
         let answer = answer.map_err(|error| CallError::Failed(error.to_string()))?;
-        match wire::decode_answer(&answer) {
-            Some(QuorumAnswer::Refused(refusal)) => {
-                self.report_refusal(to, &refusal);
-                Err(CallError::Failed(format!("refused: {refusal:?}")))
-            }
-            Some(answer) => Ok(answer),
-            None => Err(CallError::Failed("the answer cannot be read".to_owned())),
+        wire::decode_answer(&answer).ok_or_else(|| CallError::Failed("the answer cannot be read".to_owned()))
+    }
+
+    /// Notes a node of another cluster.
+    pub(crate) fn note_stranger(&self, node: NodeId) {
+        let mut strangers = self.strangers.lock();
+        if strangers.len() < MEMBERS_MAX {
+            strangers.insert(node);
         }
     }
 
     fn report_refusal(&self, peer: NodeId, refusal: &QuorumRefusal) {
         let text = match refusal {
-            QuorumRefusal::OtherCluster => {
-                format!(
-                    "node {peer} belongs to another cluster: start it with another --data-dir if it should join this \
-                     one"
-                )
-            }
+            QuorumRefusal::OtherCluster => return self.note_stranger(peer),
             QuorumRefusal::Malformed if let Some(protocol) = self.store.hard_state().log_protocol() => format!(
                 "node {peer} cannot read the ledger, which needs protocol {protocol}: upgrade it; until then it \
                  neither votes nor leads"

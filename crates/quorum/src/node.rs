@@ -1,14 +1,14 @@
 //! The public handle of a Raft node: [`Quorum`].
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use openraft::error::{ClientWriteError, RaftError};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use starling_core::election::Rank;
 use starling_core::ids::{NodeId, Term};
 use starling_core::ledger::ENTRY_BYTES_MAX;
@@ -19,8 +19,8 @@ use tokio::time::{Instant, timeout};
 
 use crate::answer::IncomingSnapshot;
 use crate::config::QuorumConfig;
-use crate::disk::{DirectoryDisk, Disk, MemoryDisk};
-use crate::driver;
+use crate::disk::{Disk, MemoryDisk, lock_directory};
+use crate::driver::{self, DriverEnd};
 use crate::error::{ProposeError, QuorumError};
 use crate::lease::LeaderLease;
 use crate::log::Log;
@@ -28,7 +28,7 @@ use crate::machine::{AppliedLedger, LedgerStateMachine};
 use crate::network::{CallError, QuorumRpc, RaftPeerFactory, Transport};
 use crate::raft::{Metrics, Raft};
 use crate::shared::{MeshHints, QuorumShared};
-use crate::store::{ClusterId, QuorumStore};
+use crate::store::{ClusterId, QuorumStore, files};
 use crate::table::Table;
 use crate::view::View;
 use crate::wire::{QuorumAnswer, QuorumRequest};
@@ -39,17 +39,20 @@ const PROBE_ATTEMPTS: usize = 3;
 /// A Raft node. Clones refer to the same node. When the last one is dropped, the node stops as if it had crashed.
 #[derive(Clone)]
 pub struct Quorum {
-    pub(crate) shared: Arc<QuorumShared>,
+    current: Current,
     driver: Arc<DriverHandle>,
 }
 
+/// The node's state. It is replaced when the node abandons its cluster.
+type Current = Arc<RwLock<Arc<QuorumShared>>>;
+
 /// Stops the driver, and cancels all waits for disk space, when the last handle is dropped.
-struct DriverHandle(JoinHandle<()>, Arc<QuorumStore>);
+struct DriverHandle(JoinHandle<()>, Current);
 
 impl Drop for DriverHandle {
     fn drop(&mut self) {
         self.0.abort();
-        self.1.cancel_disk_waits();
+        self.1.read().store.cancel_disk_waits();
     }
 }
 
@@ -90,66 +93,24 @@ impl Quorum {
                 "the lease must be at least two heartbeats and at most an hour, heartbeat and rank_delay at least 10 ms",
             ));
         }
-        let (node, timeouts, is_fast) = (config.node, config.timeouts, disk.is_fast());
-        let table = config.table.clone().map(|storage| Arc::new(Table::new(storage)));
-        let checked_table = table.clone();
-        let open = move || {
-            let (store, snapshot) = QuorumStore::open(node, disk)?;
-            let applied = AppliedLedger::new(&store, snapshot)?;
-            applied.check_table(&store, checked_table.as_deref())?;
-            Ok((Arc::new(store), Arc::new(applied)))
-        };
-        let opened = if is_fast { Ok(open()) } else { tokio::task::spawn_blocking(open).await };
-        let (store, applied) = opened.map_err(|error| QuorumError::Stopped(error.to_string()))??;
-        let rpc = Arc::new(QuorumRpc {
-            store: Arc::clone(&store),
-            table: table.clone(),
-            transport,
-            lease: LeaderLease::new(Instant::now()),
-            request_timeout: timeouts.heartbeat * 2,
-            retry_interval: timeouts.heartbeat,
-            problems: Mutex::default(),
-        });
-        let machine = LedgerStateMachine { store: Arc::clone(&store), applied: Arc::clone(&applied), table };
-        let raft = Raft::new(
-            node,
-            Arc::new(raft_config(&config)),
-            RaftPeerFactory(Arc::clone(&rpc)),
-            Log(Arc::clone(&store)),
-            machine,
-        )
-        .await
-        .map_err(|error| QuorumError::Stopped(error.to_string()))?;
-        let shared = Arc::new(QuorumShared {
-            metrics: raft.metrics(),
-            raft,
-            rpc,
-            store,
-            applied,
-            view: watch::Sender::new(View::default()),
-            hints: Mutex::new(MeshHints::default()),
-            wake: tokio::sync::Notify::new(),
-            transfer_deadline: Mutex::new(None),
-            responsive_voters: Mutex::new(None),
-            bootstrap_lock: tokio::sync::Mutex::new(()),
-            membership_lock: tokio::sync::Mutex::new(()),
-            incoming_snapshot: tokio::sync::Mutex::new(IncomingSnapshot::default()),
-            config,
-        });
-        shared.update_view();
-        let driver = tokio::spawn(driver::run(Arc::clone(&shared)));
-        let store = Arc::clone(&shared.store);
-        Ok(Quorum { shared, driver: Arc::new(DriverHandle(driver, store)) })
+        let shared = open_raft(config, transport, disk, watch::Sender::default(), watch::Sender::default()).await?;
+        let current = Arc::new(RwLock::new(shared));
+        let driver = tokio::spawn(drive(Arc::clone(&current)));
+        Ok(Quorum { driver: Arc::new(DriverHandle(driver, Arc::clone(&current))), current })
+    }
+
+    pub(crate) fn shared(&self) -> Arc<QuorumShared> {
+        Arc::clone(&self.current.read())
     }
 
     /// Returns whether this node has no log yet and has voted for nobody.
     pub fn is_new(&self) -> bool {
-        self.shared.store.is_new()
+        self.shared().store.is_new()
     }
 
     /// Bootstraps a cluster with this node as the only voter, and waits until it is the leader.
     pub async fn bootstrap(&self) -> Result<(), QuorumError> {
-        let shared = &self.shared;
+        let shared = self.shared();
         // Read the problem before dropping the future: that cancels the wait for disk space, which clears the problem.
         let mut bootstrap = self.bootstrap_boxed();
         let bootstrapped = timeout(shared.config.timeouts.lease * 8, bootstrap.as_mut()).await;
@@ -158,7 +119,7 @@ impl Quorum {
     }
 
     async fn bootstrap_and_lead(&self) -> Result<(), QuorumError> {
-        let shared = &self.shared;
+        let shared = self.shared();
         {
             let _bootstrap_guard = shared.bootstrap_lock.lock().await;
             if !self.is_new() {
@@ -189,13 +150,13 @@ impl Quorum {
     }
 
     async fn probe_voters(&self, voters: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
-        self.shared.store.hard_state().cluster?;
+        self.shared().store.hard_state().cluster?;
         let answers = join_all(voters.iter().map(|node| self.is_voting(*node))).await;
         Some(voters.iter().zip(answers).filter(|(_, votes)| *votes).map(|(node, _)| *node).collect())
     }
 
     async fn is_voting(&self, node: NodeId) -> bool {
-        let shared = &self.shared;
+        let shared = self.shared();
         if node == shared.config.node {
             return shared.problem().is_none();
         }
@@ -219,24 +180,24 @@ impl Quorum {
     /// a quarter of a lease, or by the time for which this process was stopped: see
     /// [`has_leader_lease`](Quorum::has_leader_lease).
     pub fn view(&self) -> watch::Receiver<View> {
-        self.shared.view.subscribe()
+        self.shared().view.subscribe()
     }
 
     /// The term in which this node currently holds the leader lease. No other node leads meanwhile, in any term. `None`
     /// if this node is not the leader, or its lease has expired.
     pub fn has_leader_lease(&self) -> Option<Term> {
-        self.shared.has_leader_lease(Instant::now())
+        self.shared().has_leader_lease(Instant::now())
     }
 
     /// The ledger with all entries that this node has applied. Only on the leader is it sure to have all committed
     /// entries.
     pub fn ledger(&self) -> Arc<LedgerState> {
-        self.shared.applied.ledger()
+        self.shared().applied.ledger()
     }
 
     /// The number of log entries that this node has applied. When it changes, the ledger may have changed.
     pub fn applied(&self) -> watch::Receiver<u64> {
-        self.shared.applied.count()
+        self.shared().applied.count.subscribe()
     }
 
     /// Adds an entry to the ledger. When this returns, a quorum has the entry on disk and this node's ledger contains
@@ -251,7 +212,7 @@ impl Quorum {
     }
 
     async fn commit_entry(&self, entry: LedgerEntry) -> Result<(), ProposeError> {
-        let shared = &self.shared;
+        let shared = self.shared();
         let bytes = postcard::experimental::serialized_size(&entry).unwrap_or(usize::MAX);
         if bytes > ENTRY_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes });
@@ -282,28 +243,28 @@ impl Quorum {
     /// Every node named here gets heartbeats and the log, so name only nodes that may become schedulers, dozens at
     /// most.
     pub fn candidates(&self, live: Vec<(NodeId, Rank)>) {
-        self.shared.set_candidates(live);
+        self.shared().set_candidates(live);
     }
 
     /// Reports that the mesh has lost another node. If that was the leader, its followers start an election as
     /// soon as its lease is over. The node counts as live again once it is among the [candidates](Quorum::candidates).
     pub fn on_member_down(&self, node: NodeId) {
-        self.shared.set_down(node);
+        self.shared().set_down(node);
     }
 
     /// Stops the node. When this returns, all its tasks have finished and its directory is unlocked. Other handles see
     /// a stopped node.
     pub async fn shutdown(self) {
         self.driver.0.abort();
-        self.shared.store.cancel_disk_waits();
-        if let Err(error) = self.shared.raft.shutdown().await {
+        self.shared().store.cancel_disk_waits();
+        if let Err(error) = self.shared().raft.shutdown().await {
             tracing::warn!(%error, "openraft did not stop cleanly");
         }
-        if let Some(table) = &self.shared.rpc.table {
+        if let Some(table) = self.shared().rpc.table.clone() {
             table.close().await;
         }
-        self.shared.store.close();
-        self.shared.update_view();
+        drop(self.shared().store.close());
+        self.shared().update_view();
     }
 }
 
@@ -330,7 +291,7 @@ impl Quorum {
 
     #[inline(never)]
     fn answer_boxed(&self, from: NodeId, request: Bytes) -> BoxFuture<'_, Bytes> {
-        Box::pin(async move { self.shared.answer(from, &request).await })
+        Box::pin(async move { self.shared().answer(from, &request).await })
     }
 
     #[inline(never)]
@@ -339,20 +300,100 @@ impl Quorum {
     }
 }
 
+/// Starts openraft on the files of `disk`. The node reports to the two channels.
+async fn open_raft(
+    config: QuorumConfig,
+    transport: Arc<dyn Transport>,
+    disk: Box<dyn Disk>,
+    view: watch::Sender<View>,
+    applied_count: watch::Sender<u64>,
+) -> Result<Arc<QuorumShared>, QuorumError> {
+    let (node, timeouts, is_fast) = (config.node, config.timeouts, disk.is_fast());
+    let table = config.table.clone().map(|storage| Arc::new(Table::new(storage)));
+    let checked_table = table.clone();
+    let open = move || {
+        let (store, snapshot) = QuorumStore::open(node, disk)?;
+        let applied = AppliedLedger::new(&store, snapshot, applied_count)?;
+        applied.check_table(&store, checked_table.as_deref())?;
+        Ok((Arc::new(store), Arc::new(applied)))
+    };
+    let opened = if is_fast { Ok(open()) } else { tokio::task::spawn_blocking(open).await };
+    let (store, applied) = opened.map_err(|error| QuorumError::Stopped(error.to_string()))??;
+    let rpc = Arc::new(QuorumRpc {
+        store: Arc::clone(&store),
+        table: table.clone(),
+        transport,
+        lease: LeaderLease::new(Instant::now()),
+        request_timeout: timeouts.heartbeat * 2,
+        retry_interval: timeouts.heartbeat,
+        problems: Mutex::default(),
+        lagging: Mutex::default(),
+        strangers: Mutex::default(),
+    });
+    let machine = LedgerStateMachine { store: Arc::clone(&store), applied: Arc::clone(&applied), table };
+    let raft = Raft::new(
+        node,
+        Arc::new(raft_config(&config)),
+        RaftPeerFactory(Arc::clone(&rpc)),
+        Log(Arc::clone(&store)),
+        machine,
+    )
+    .await
+    .map_err(|error| QuorumError::Stopped(error.to_string()))?;
+    let shared = Arc::new(QuorumShared {
+        metrics: raft.metrics(),
+        raft,
+        rpc,
+        store,
+        applied,
+        view,
+        hints: Mutex::new(MeshHints::default()),
+        wake: tokio::sync::Notify::new(),
+        transfer_deadline: Mutex::new(None),
+        responsive_voters: Mutex::new(None),
+        bootstrap_lock: tokio::sync::Mutex::new(()),
+        membership_lock: tokio::sync::Mutex::new(()),
+        incoming_snapshot: tokio::sync::Mutex::new(IncomingSnapshot::default()),
+        leaving: Mutex::default(),
+        resolution: Mutex::default(),
+        config,
+    });
+    shared.update_view();
+    Ok(shared)
+}
+
+/// Runs the driver, and starts the node anew whenever it abandons its cluster.
+async fn drive(current: Current) {
+    let mut shared = Arc::clone(&current.read());
+    while driver::run(Arc::clone(&shared)).await == DriverEnd::Abandoned {
+        let next = match abandon_cluster(&shared).await {
+            Ok(next) => next,
+            Err(error) => return tracing::error!(%error, "this node could not leave its cluster: restart it"),
+        };
+        let mut current = current.write();
+        *next.hints.lock() = shared.hints.lock().clone();
+        (*current, shared) = (Arc::clone(&next), next);
+    }
+}
+
+/// Stops openraft, and starts it again without a log, unless an entry with data has come meanwhile.
+async fn abandon_cluster(shared: &QuorumShared) -> Result<Arc<QuorumShared>, QuorumError> {
+    shared.raft.shutdown().await.map_err(|error| QuorumError::Stopped(error.to_string()))?;
+    let mut disk = shared.store.close();
+    if !shared.store.has_data() {
+        let erased = files::erase(shared.store.hard_state(), &mut *disk);
+        erased.map_err(|source| QuorumError::Io { place: shared.store.path().to_owned(), source })?;
+    }
+    let transport = Arc::clone(&shared.rpc.transport);
+    open_raft(shared.config.clone(), transport, disk, shared.view.clone(), shared.applied.count.clone()).await
+}
+
 /// Opens the files in a directory, or creates in-memory storage if there is none.
 async fn open_disk(data: Option<PathBuf>) -> Result<Box<dyn Disk>, QuorumError> {
     let Some(path) = data else { return Ok(Box::new(MemoryDisk::new())) };
-    let opened = tokio::task::spawn_blocking(move || open(&path)).await;
+    let opened = tokio::task::spawn_blocking(move || lock_directory(&path)).await;
     let directory = opened.map_err(|error| QuorumError::Stopped(error.to_string()))??;
     Ok(Box::new(directory))
-}
-
-fn open(path: &Path) -> Result<DirectoryDisk, QuorumError> {
-    let place = path.display().to_string();
-    DirectoryDisk::open(path).map_err(|source| match source.kind() {
-        std::io::ErrorKind::WouldBlock => QuorumError::InUse { place },
-        _ => QuorumError::Io { place, source },
-    })
 }
 
 /// Openraft's settings. The driver starts elections, heartbeats and snapshots, so openraft's own timers are off.
@@ -369,7 +410,8 @@ fn raft_config(config: &QuorumConfig) -> openraft::Config {
         install_snapshot_timeout: 60_000,
         snapshot_max_chunk_size: 1024 * 1024,
         snapshot_policy: openraft::SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: 16,
+        // `Compaction` purges the log.
+        max_in_snapshot_log_to_keep: u64::MAX,
         max_payload_entries: 1_000,
         enable_heartbeat: false,
         enable_elect: false,

@@ -1,6 +1,6 @@
 //! The state that a node's handles share with its driver, and the [`View`] derived from it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use openraft::ServerState;
@@ -12,7 +12,9 @@ use tokio::time::Instant;
 
 use crate::answer::IncomingSnapshot;
 use crate::config::QuorumConfig;
+use crate::conflict::Resolution;
 use crate::error::ProposeError;
+use crate::handover::Departure;
 use crate::machine::AppliedLedger;
 use crate::network::QuorumRpc;
 use crate::node::configs;
@@ -41,10 +43,14 @@ pub(crate) struct QuorumShared {
     /// Locked while the membership changes.
     pub(crate) membership_lock: tokio::sync::Mutex<()>,
     pub(crate) incoming_snapshot: tokio::sync::Mutex<IncomingSnapshot>,
+    /// The members that have told this leader that they leave, and have not answered since.
+    pub(crate) leaving: Mutex<BTreeMap<NodeId, Departure>>,
+    /// What the driver must do about another cluster.
+    pub(crate) resolution: Mutex<Option<Resolution>>,
 }
 
 /// The nodes that the mesh has reported.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct MeshHints {
     /// The nodes that could vote, including this one.
     pub(crate) live: Vec<(NodeId, Rank)>,
@@ -117,6 +123,7 @@ impl QuorumShared {
             && self.transfer_deadline.lock().is_none()
             && self.has_lease(&metrics, now)
             && self.store.failure().is_none()
+            && self.store.halted().is_none()
             && !self.is_blocked_on_disk(&metrics);
         leads.then_some(Term(term))
     }
@@ -143,6 +150,9 @@ impl QuorumShared {
 
     /// The reason why this node cannot participate, if there is one.
     pub(crate) fn problem(&self) -> Option<String> {
+        if let Some(reason) = self.store.halted() {
+            return Some(reason);
+        }
         if let Some(failure) = self.store.failure() {
             return Some(format!("this node neither votes nor leads until it is started again: {failure}"));
         }
@@ -170,7 +180,7 @@ impl QuorumShared {
         });
     }
 
-    fn current_view(&self, now: Instant) -> View {
+    pub(crate) fn current_view(&self, now: Instant) -> View {
         let metrics = self.metrics();
         let membership = metrics.membership_config.membership();
         let (voters, learners): (Vec<_>, Vec<_>) =
@@ -189,13 +199,25 @@ impl QuorumShared {
             let problems: Vec<String> = no_quorum.into_iter().chain(self.rpc.recent_problems(now)).collect();
             (!problems.is_empty()).then(|| problems.join("; "))
         });
+        let committed = self.applied.membership();
+        let is_changing = leader.is_some() && (configs(&metrics).len() > 1 || committed != *metrics.membership_config);
+        let former_voters = committed.membership().get_joint_config().first().or(configs(&metrics).first());
+        let former_voters = former_voters.cloned().unwrap_or_default();
+        let has_table = self.store.hard_state().needs_table();
+        let founded = Some(self.applied.ledger().terms_after).filter(|term| *term != Term::default());
         View {
             term: Term(metrics.current_term),
             leader,
             is_leader: leads.is_some(),
             has_quorum,
+            is_bound: (has_table && self.store.has_data()) || (has_quorum && voters.len() > 1),
+            settled_voters: if is_changing { former_voters.into_iter().collect() } else { voters.clone() },
             voters,
             learners,
+            lagging: if leader.is_some() { self.rpc.lagging.lock().clone() } else { Vec::new() },
+            founded: founded.or_else(|| self.store.founding_term()).unwrap_or_default(),
+            has_table,
+            is_halted: self.store.halted().is_some(),
             problem,
         }
     }

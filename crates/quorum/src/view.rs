@@ -16,8 +16,29 @@ pub struct View {
     pub has_quorum: bool,
     /// The voters, in order of their ids. During a change of voters both the old and the new ones.
     pub voters: Vec<NodeId>,
+    /// The voters that an operator can rely on: during a change, the former ones.
+    pub settled_voters: Vec<NodeId>,
     /// The nodes that hold the log without a vote.
     pub learners: Vec<NodeId>,
+    /// The members that lack entries or do not answer, according to the leader.
+    pub lagging: Vec<NodeId>,
+    /// The term with which the cluster was founded; 0 if this node does not know it yet.
+    pub founded: Term,
+    /// True if the cluster has a table.
+    pub has_table: bool,
+    /// True if this node must not follow another cluster: it stores data in the table, or is in a working quorum of
+    /// several voters.
+    pub is_bound: bool,
+    /// True if the node has stopped serving, because an older cluster exists. `problem` has the reason.
+    pub is_halted: bool,
     /// A problem that an operator should know of.
     pub problem: Option<String>,
+}
+
+impl View {
+    /// Returns whether a voter that leaves hands its vote to a learner. The only voter of a cluster without a table
+    /// keeps it, so that it can resume the cluster by itself.
+    pub fn hands_over_votes(&self) -> bool {
+        self.voters.len() > 1 || self.has_table
+    }
 }

@@ -6,6 +6,9 @@ use starling_core::ids::NodeId;
 use starling_core::protocol::V11;
 use starling_core::wire::PROTOCOL_VERSION;
 
+use crate::conflict::ClusterSummary;
+use crate::handover::HandoverState;
+use crate::members::MEMBERS_MAX;
 use crate::raft::{
     AppendRequest, AppendResponse, LogId, SnapshotRequest, SnapshotResponse, Vote, VoteRequest, VoteResponse,
 };
@@ -29,6 +32,9 @@ pub(crate) struct RequestEnvelope {
     protocol: u32,
     pub(crate) cluster: ClusterId,
     pub(crate) request: QuorumRequest,
+    /// In a heartbeat, the members that lag. The list follows the envelope, where protocol 11 ignores it.
+    #[serde(skip)]
+    pub(crate) lagging: Vec<NodeId>,
 }
 
 impl RequestEnvelope {
@@ -58,6 +64,10 @@ pub(crate) enum QuorumRequest {
     HasTableStorage,
     /// Sends a part of the table.
     TablePage(TablePage),
+    /// Describes the sender's cluster to a node of another one. Since protocol 12.
+    Summary(ClusterSummary),
+    /// Tells the leader that the sender is about to stop. Since protocol 12.
+    Leave { is_pinned: bool },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -72,6 +82,8 @@ pub(crate) enum QuorumAnswer {
     Refused(QuorumRefusal),
     HasTableStorage(bool),
     TablePage(TransferProgress),
+    Summary(ClusterSummary),
+    Leave(HandoverState),
 }
 
 /// The reason why a request was refused.
@@ -90,8 +102,15 @@ pub(crate) enum QuorumRefusal {
 }
 
 /// Encodes a request of a node whose log has `log_format`. `None` if it is too large.
-pub(crate) fn encode_request(cluster: ClusterId, log_format: Option<u32>, request: QuorumRequest) -> Option<Bytes> {
-    encode(&RequestEnvelope { protocol: log_format.unwrap_or(PROTOCOL), cluster, request })
+pub(crate) fn encode_request(
+    cluster: ClusterId,
+    log_format: Option<u32>,
+    request: QuorumRequest,
+    lagging: &[NodeId],
+) -> Option<Bytes> {
+    let is_heartbeat = matches!(request, QuorumRequest::Heartbeat { .. });
+    let envelope = RequestEnvelope { protocol: log_format.unwrap_or(PROTOCOL), cluster, request, lagging: Vec::new() };
+    if is_heartbeat && !lagging.is_empty() { encode(&(envelope, lagging)) } else { encode(&envelope) }
 }
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Option<Bytes> {
@@ -109,7 +128,9 @@ pub(crate) fn decode_request(from: NodeId, bytes: &[u8]) -> Option<RequestEnvelo
     if bytes.len() > REQUEST_BYTES_MAX {
         return None;
     }
-    let envelope: RequestEnvelope = postcard::from_bytes(bytes).ok()?;
+    let (mut envelope, rest): (RequestEnvelope, _) = postcard::take_from_bytes(bytes).ok()?;
+    envelope.lagging =
+        postcard::from_bytes(rest).ok().filter(|nodes: &Vec<_>| nodes.len() <= MEMBERS_MAX).unwrap_or_default();
     let is_valid = matches!(envelope.protocol & !TABLE_FLAG, PROTOCOL | V11..=PROTOCOL_VERSION)
         && match &envelope.request {
             QuorumRequest::Append(append) => is_leader_vote(&append.vote, from) && is_consecutive(append),
@@ -120,7 +141,10 @@ pub(crate) fn decode_request(from: NodeId, bytes: &[u8]) -> Option<RequestEnvelo
             }
             QuorumRequest::Heartbeat { vote, .. } => is_leader_vote(vote, from),
             QuorumRequest::TablePage(page) => is_leader_vote(&page.vote, from),
-            QuorumRequest::PreVote(_) | QuorumRequest::HasTableStorage => true,
+            QuorumRequest::PreVote(_)
+            | QuorumRequest::HasTableStorage
+            | QuorumRequest::Summary(_)
+            | QuorumRequest::Leave { .. } => true,
         };
     is_valid.then_some(envelope)
 }

@@ -420,9 +420,11 @@ async fn a_node_of_another_cluster_is_refused_and_both_sides_report_it() {
     let net = Net::default();
     let foreign_node = net.start(2, Box::new(MemoryDisk::new())).await.unwrap();
     foreign_node.bootstrap().await.unwrap();
+    foreign_node.propose(Entry::Founded(Term::before_founding(1, 0))).await.unwrap();
     foreign_node.propose(jobs_entry(5)).await.unwrap();
     net.start(1, Box::new(MemoryDisk::new())).await.unwrap();
     net.node(1).bootstrap().await.unwrap();
+    net.node(1).propose(Entry::Founded(Term::before_founding(2, 0))).await.unwrap();
     net.node(1).candidates(vec![(id(2), common::rank(2))]);
     let foreign_view = net.wait_for_view(2, |view| view.problem.is_some()).await;
     let problem = foreign_view.problem.unwrap();

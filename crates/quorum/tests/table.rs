@@ -1,55 +1,105 @@
-//! The table in clusters where some nodes have no storage for it. `sim` tests its replication.
+//! The table in clusters where some nodes are absent, or have no storage for it. `sim` tests its replication.
 
 mod common;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use common::{Net, config, id, jobs_entry};
+use parking_lot::Mutex;
 use starling_core::ids::Term;
 use starling_quorum::{MemoryDisk, QuorumConfig, Row, TableError, TableStorage, TableWrite};
 use tokio::time::sleep;
 
-/// The storage of a node whose log is never compacted.
-#[derive(Debug)]
-struct UnusedStorage;
+/// The storage of a node that never needs the leader's table: the index, and the rows.
+#[derive(Debug, Default)]
+struct MemoryStorage(Mutex<(Option<u64>, BTreeMap<Bytes, Bytes>)>);
 
-impl TableStorage for UnusedStorage {
+impl TableStorage for MemoryStorage {
     fn index(&self) -> io::Result<Option<u64>> {
-        Ok(None)
+        Ok(self.0.lock().0)
     }
 
-    fn get(&self, _: &[u8]) -> io::Result<Option<Bytes>> {
-        Ok(None)
+    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        Ok(self.0.lock().1.get(key).cloned())
     }
 
-    fn scan(&self, _: &[u8], _: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {
+    fn scan(&self, after: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {
+        self.0.lock().1.iter().filter(|(key, _)| key[..] > *after).all(|(key, value)| visit(key, value));
         Ok(())
     }
 
-    fn write(&self, _: u64, _: &[TableWrite]) -> io::Result<()> {
-        unreachable!()
+    fn write(&self, index: u64, writes: &[TableWrite]) -> io::Result<()> {
+        let (stored_index, rows) = &mut *self.0.lock();
+        *stored_index = Some(index);
+        for (key, value) in writes.iter().cloned() {
+            rows.remove(&key);
+            rows.extend(value.map(|value| (key, value)));
+        }
+        Ok(())
     }
 
     fn stage(&self, _: bool, _: &[Row]) -> io::Result<()> {
-        unreachable!()
+        Ok(())
     }
 
     fn promote(&self, _: u64) -> io::Result<()> {
-        unreachable!()
+        unreachable!("the whole table was copied")
     }
 
     fn display_path(&self) -> String {
-        "unused".to_owned()
+        "memory".to_owned()
     }
+
+    fn is_fast(&self) -> bool {
+        true
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_short_absence_costs_only_what_was_written_meanwhile() {
+    const ROW_BYTES: usize = 10_000;
+    let (net, files) = (Net::default(), [(); 3].map(|()| (MemoryDisk::new(), Arc::new(MemoryStorage::default()))));
+    let start = async |number: u8| {
+        let (disk, storage) = files[usize::from(number) - 1].clone();
+        let config = QuorumConfig { table: Some(storage), log_bytes_max: 10 * ROW_BYTES as u64, ..config(number) };
+        net.start_with(config, Box::new(disk)).await.unwrap();
+        net.announce_candidates();
+    };
+    for number in 1..=3 {
+        start(number).await;
+    }
+    let leader = net.node(1);
+    leader.bootstrap().await.unwrap();
+    net.wait_for_view(1, |view| view.settled_voters.len() == 3).await;
+    let term = leader.has_leader_lease().unwrap();
+    leader.create_table(term).await.unwrap();
+    let write = async |keys: std::ops::Range<usize>| {
+        for key in keys {
+            leader.write_table(term, vec![(key.to_string().into(), Some(vec![7; ROW_BYTES].into()))]).await.unwrap();
+            sleep(Duration::from_millis(if key % 100 == 99 { 12_000 } else { 0 })).await;
+        }
+    };
+    write(0..500).await;
+
+    net.node(3).shutdown().await;
+    net.kill(3);
+    write(500..600).await;
+    assert_eq!(leader.view().borrow().lagging, [id(3)]);
+    net.take_received_bytes(3);
+    start(3).await;
+    net.wait_for_view(1, |view| view.lagging.is_empty()).await;
+    let received = net.take_received_bytes(3);
+    assert!((90 * ROW_BYTES..150 * ROW_BYTES).contains(&received), "{received}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn nodes_without_a_storage_never_vote_and_writes_of_another_term_have_no_effect() {
     let (net, disk) = (Net::default(), MemoryDisk::new());
-    let with_storage = QuorumConfig { table: Some(Arc::new(UnusedStorage)), ..config(1) };
+    let with_storage = QuorumConfig { table: Some(Arc::new(MemoryStorage::default())), ..config(1) };
     let leader = net.start_with(with_storage, Box::new(disk.clone())).await.unwrap();
     leader.bootstrap().await.unwrap();
     let term = leader.has_leader_lease().unwrap();

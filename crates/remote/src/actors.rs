@@ -21,6 +21,7 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use crate::addr::RemoteAddr;
+use crate::deadlock::Waits;
 use crate::end::EndReason;
 use crate::error::{RegisterError, RemoteError};
 use crate::group::Group;
@@ -50,6 +51,7 @@ struct ActorsShared {
     hello: Bytes,
     runtime: Handle,
     table: ActorTable,
+    waits: Waits,
     snapshots: Snapshots,
     peers: Mutex<HashMap<NodeId, Weak<RemotePeer>>>,
     directory: OnceLock<Arc<dyn Directory>>,
@@ -98,10 +100,11 @@ impl Actors {
     /// to [`Actors::serve`] on the other side.
     pub fn new(mesh: Mesh, hello: Bytes) -> Actors {
         let shared = ActorsShared {
+            table: ActorTable::new(mesh.node()),
             mesh,
             hello,
             runtime: Handle::current(),
-            table: ActorTable::default(),
+            waits: Waits::default(),
             snapshots: Snapshots::default(),
             peers: Mutex::default(),
             directory: OnceLock::new(),
@@ -397,6 +400,10 @@ impl Actors {
 
     pub(crate) fn table(&self) -> &ActorTable {
         &self.shared.table
+    }
+
+    pub(crate) fn waits(&self) -> &Waits {
+        &self.shared.waits
     }
 
     pub(crate) fn snapshots(&self) -> &Snapshots {

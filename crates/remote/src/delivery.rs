@@ -9,31 +9,23 @@ use std::sync::Arc;
 
 use actix::dev::MessageResponse;
 use actix::fut::wrap_future;
-use actix::{Actor, AsyncContext, Context, Handler, Message, MessageResult, ResponseActFuture, ResponseFuture};
+use actix::{
+    Actor, AsyncContext, Context, Handler, Message, MessageResult, Response, ResponseActFuture, ResponseFuture,
+};
+use futures::FutureExt;
+use futures::future::{Either, select};
 use serde::Serialize;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
-use tokio::task;
+use tokio::task::{self, LocalSet};
 use tracing::{Instrument, Span};
 
+use crate::deadlock::caller::{PrivateHandler, RunningHandler, note_actor_task};
 use crate::end::{EndReason, PanicObserver};
-use crate::hosted::HostedStatus;
 use crate::message::{Accepts, RemoteMessage};
 use crate::metrics::Sample;
 use crate::receipt::{FlowControl, Receipt, Reply};
 use crate::spans::{InstrumentedActorFuture, TraceContext, handler_span};
-
-tokio::task_local! {
-    /// In the task of a `ResponseFuture`, the task of the actor whose handler has returned it.
-    static ACTOR_TASK: Option<task::Id>;
-}
-
-/// Returns whether the caller runs in the actor's context, or in a `ResponseFuture` of one of its handlers. Such a
-/// caller must not wait for the actor's asynchronous handlers, since it may be one of them.
-pub(crate) fn is_called_by(actor: &HostedStatus) -> bool {
-    let caller = ACTOR_TASK.try_with(|task| *task).unwrap_or_else(|_| task::try_id());
-    caller.is_some() && actor.task.get() == Some(&caller)
-}
 
 /// An envelope: a message for an actor, with the reply channel to its sender.
 pub struct Delivered<M: RemoteMessage>(Delivery<M>);
@@ -48,7 +40,7 @@ pub(crate) enum Control {
     /// Holds a [batch](crate::tells::TellBatch) until the actor has got past all earlier messages.
     FlushMarker(Arc<dyn FlowControl>),
     /// Is dropped once the handlers of all earlier messages have started.
-    Barrier(oneshot::Sender<()>),
+    Barrier(Box<dyn Send>),
     Observe(PanicObserver),
 }
 
@@ -81,8 +73,9 @@ impl<M: RemoteMessage> Delivered<M> {
         match self.0 {
             Delivery::Message(message, channel, trace) => run_handler(actor, context, message, channel, trace),
             Delivery::Control(Control::FlushMarker(batch)) => drop(batch),
-            Delivery::Control(Control::Barrier(passed_tx)) => drop(passed_tx),
+            Delivery::Control(Control::Barrier(signal)) => drop(signal),
             Delivery::Control(Control::Observe(observer)) => {
+                note_actor_task(observer.status());
                 context.spawn(wrap_future(observer.run()));
             }
         }
@@ -96,7 +89,7 @@ fn run_handler<A: Accepts<M>, M: RemoteMessage>(
     channel: ReplyChannel<M::Result>,
     trace: Option<Box<TraceContext>>,
 ) {
-    let status = channel.status();
+    let status = channel.receipt().and_then(Receipt::status);
     let span = trace.map(|parent| handler_span(*parent, status.map(|status| &*status.name), M::DEF.name));
     let _entered = span.as_ref().map(Span::enter);
     let sample = status.and_then(|status| status.stats.start());
@@ -119,31 +112,73 @@ fn run_handler<A: Accepts<M>, M: RemoteMessage>(
             receipt.handled(sample);
             response.handle(context, Some(result_tx));
         }
-        mut channel => {
+        channel => {
             if let Some(span) = &span {
                 instrument::<A, M::Result>(&mut response, span);
             }
-            let actor_task = channel.status().and_then(|status| *status.task.get_or_init(task::try_id));
-            if let Some(future) = take_future::<M::Result>(&mut response) {
-                channel.release_local_request();
-                let handler = async move { channel.complete(future.await, sample) };
-                return drop(actix::spawn(ACTOR_TASK.scope(actor_task, handler)));
-            }
-            let (result_tx, mut result_rx) = oneshot::channel();
-            response.handle(context, Some(result_tx));
-            match (result_rx.try_recv(), channel) {
-                (Ok(result), channel) => channel.complete(result, sample),
-                (Err(TryRecvError::Empty), mut channel) => {
-                    channel.release_local_request();
-                    let handler = AsyncHandler { result_rx, channel: Some(channel), sample, _span: span.clone() };
-                    drop(actix::spawn(handler.wait()));
-                }
-                // A custom response has dropped the sender. That is a loss only for someone who waits for the answer.
-                (Err(TryRecvError::Closed), ReplyChannel::Tell(receipt)) => receipt.handled(sample),
-                (Err(TryRecvError::Closed), _) => {}
+            run_response::<A, M, _>(response, context, channel, sample, span.clone());
+        }
+    }
+}
+
+/// Runs a response that may be asynchronous, and passes its result on.
+fn run_response<A: Accepts<M>, M: RemoteMessage, R: MessageResponse<A, M> + 'static>(
+    mut response: R,
+    context: &mut Context<A>,
+    mut channel: ReplyChannel<M::Result>,
+    sample: Option<Sample>,
+    span: Option<Span>,
+) {
+    let Some((status, origin)) = channel.receipt().and_then(|receipt| receipt.status().zip(receipt.origin())) else {
+        return;
+    };
+    let actor = (status.node, status.id);
+    let running = RunningHandler::new(actor, origin, task::try_id());
+    if let Some(future) = take_future::<M::Result>(&mut response) {
+        channel.release_local_request();
+        return drop(actix::spawn(running.scope(async move { channel.complete(future.await, sample) })));
+    }
+    let is_scoped = scope_actor_future::<A, M::Result>(&mut response, running);
+    // A `Response` spawns its future, which this set catches.
+    let tasks = (&response as &dyn Any).is::<Response<M::Result>>().then(LocalSet::new);
+    let (result_tx, mut result_rx) = oneshot::channel();
+    let entered = tasks.as_ref().map(LocalSet::enter);
+    response.handle(context, Some(result_tx));
+    drop(entered);
+    match result_rx.try_recv() {
+        Ok(result) => channel.complete(result, sample),
+        Err(TryRecvError::Empty) => {
+            let private = (!is_scoped && tasks.is_none()).then(|| status.actor_task.add_handler(origin));
+            let is_running = tasks.map(|tasks| spawn_tasks(RunningHandler::new(actor, origin, None), tasks));
+            channel.release_local_request();
+            let handler = AsyncHandler { result_rx, channel: Some(channel), sample, _span: span, _private: private };
+            drop(actix::spawn(handler.wait().map(|()| drop(is_running))));
+        }
+        // A custom response has dropped the sender. That is a loss only for someone who waits for the answer.
+        Err(TryRecvError::Closed) => {
+            if let ReplyChannel::Tell(receipt) = channel {
+                receipt.handled(sample);
             }
         }
     }
+}
+
+/// Runs the tasks of a `Response` as its handler until the result is dropped. Those that it has spawned may outlast it.
+fn spawn_tasks(handler: RunningHandler, mut tasks: LocalSet) -> oneshot::Sender<()> {
+    let (is_running, has_ended) = oneshot::channel();
+    drop(actix::spawn(async move {
+        if matches!(handler.scope(select(has_ended, &mut tasks)).await, Either::Left(_)) {
+            tasks.await;
+        }
+    }));
+    is_running
+}
+
+/// Makes a `ResponseActFuture` run as this handler. Returns false for other responses.
+fn scope_actor_future<A: Actor, R: 'static>(response: &mut dyn Any, handler: RunningHandler) -> bool {
+    let Some(slot) = response.downcast_mut::<ResponseActFuture<A, R>>() else { return false };
+    *slot = handler.scope_in_context(std::mem::replace(slot, Box::pin(wrap_future(std::future::pending()))));
+    true
 }
 
 /// Takes the future out of a `ResponseFuture`.
@@ -163,10 +198,10 @@ fn instrument<A: Actor, R: 'static>(response: &mut dyn Any, span: &Span) {
 }
 
 impl<R: Serialize> ReplyChannel<R> {
-    fn status(&self) -> Option<&HostedStatus> {
+    fn receipt(&self) -> Option<&Receipt> {
         match self {
-            ReplyChannel::Tell(receipt) | ReplyChannel::LocalAsk(receipt, _) => receipt.status(),
-            ReplyChannel::Ask(reply) => reply.status(),
+            ReplyChannel::Tell(receipt) | ReplyChannel::LocalAsk(receipt, _) => Some(receipt),
+            ReplyChannel::Ask(reply) => reply.receipt(),
         }
     }
 
@@ -198,6 +233,7 @@ struct AsyncHandler<R: Serialize> {
     channel: Option<ReplyChannel<R>>,
     sample: Option<Sample>,
     _span: Option<Span>,
+    _private: Option<PrivateHandler>,
 }
 
 impl<R: Serialize> AsyncHandler<R> {

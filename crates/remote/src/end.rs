@@ -79,6 +79,10 @@ impl PanicObserver {
         (PanicObserver { status, hosting }, hosting_tx)
     }
 
+    pub(crate) fn status(&self) -> &HostedStatus {
+        &self.status
+    }
+
     /// Waits until the actor is no longer hosted. A future in its context would keep it alive beyond that.
     pub(crate) async fn run(mut self) {
         let _ = (&mut self.hosting).await;

@@ -8,9 +8,13 @@ use std::sync::{Arc, OnceLock, Weak};
 use actix::{Actor, Addr, Context};
 use parking_lot::{Mutex, MutexGuard};
 use starling_core::directory::{HeldName, Incarnation};
+use starling_core::ids::NodeId;
 use tokio::sync::{Semaphore, oneshot, watch};
 
-use crate::delivery::{Control, is_called_by};
+use crate::actors::Actors;
+use crate::deadlock::WaitKind;
+use crate::deadlock::caller::{ActorTask, Origin, is_called_by};
+use crate::delivery::Control;
 use crate::end::{EndReason, EndWatch, PanicObserver};
 use crate::error::RegisterError;
 use crate::message::{AnyAddr, DispatchTable, Handling};
@@ -52,13 +56,16 @@ pub(crate) struct HostedActor {
 /// The part of a hosted actor that its own thread writes. It does not keep the actor alive.
 #[derive(Default)]
 pub(crate) struct HostedStatus {
+    pub(crate) node: NodeId,
+    pub(crate) id: ActorId,
     /// The name that the actor holds, or the name of its group.
     pub(crate) name: String,
     pub(crate) stats: HandlerStats,
     /// True until the actor's [`PanicObserver`] is dropped.
     pub(crate) is_observed: AtomicBool,
-    /// The task of the actor's context. It is set before the first asynchronous handler runs.
+    /// The task of the actor's context. It is set before the first handler runs.
     pub(crate) task: OnceLock<Option<tokio::task::Id>>,
+    pub(crate) actor_task: ActorTask,
     /// The number of running handlers whose messages no longer count in a window.
     pub(crate) released: AtomicU64,
     end_reason: OnceLock<EndReason>,
@@ -133,6 +140,10 @@ impl FlowControl for LocalFlow {
         &self.status
     }
 
+    fn origin(&self) -> Origin {
+        Origin::Ask { link: None }
+    }
+
     fn handled(&self) {
         let settled = self.settled.0.fetch_add(1, Ordering::Release) + 1;
         if settled.is_multiple_of(PERMIT_BATCH) {
@@ -149,6 +160,7 @@ impl FlowControl for LocalFlow {
 
 impl HostedActor {
     fn new<A: Actor<Context = Context<A>>>(
+        node: NodeId,
         addr: Addr<A>,
         name: &str,
         is_group_member: bool,
@@ -159,11 +171,12 @@ impl HostedActor {
         if !addr.connected() {
             return Err(RegisterError::Stopped);
         }
-        let status = Arc::new(HostedStatus { name: name.to_owned(), ..HostedStatus::default() });
+        let status =
+            Arc::new(HostedStatus { node, id: rand::random(), name: name.to_owned(), ..HostedStatus::default() });
         let (observer, hosting) = PanicObserver::new(status.clone());
         control.send_control(&addr, Control::Observe(observer));
         Ok(HostedActor {
-            id: rand::random(),
+            id: status.id,
             type_name: type_name::<A>(),
             addr: Box::new(addr),
             dispatch,
@@ -200,17 +213,21 @@ impl HostedActor {
     /// The receiver completes once the handlers of all earlier messages have started, or the actor has ended.
     pub(crate) fn send_barrier(&self) -> oneshot::Receiver<()> {
         let (passed_tx, passed_rx) = oneshot::channel();
-        self.send_control(Control::Barrier(passed_tx));
+        self.send_control(Control::Barrier(Box::new(passed_tx)));
         passed_rx
     }
 
-    /// Waits until a sender on this node may queue a message. The actor's own handlers may hold all permits, so it
-    /// waits only for the messages in its mailbox when it sends to itself.
-    pub(crate) async fn acquire(&self) {
+    /// Waits until a sender on this node may queue a message. If the handlers that hold the window wait for the sender,
+    /// as the actor's own may, it waits only for the messages in the mailbox.
+    pub(crate) async fn acquire(&self, actors: &Actors) {
+        let target = (actors.node(), self.id);
+        if !is_called_by(&self.status)
+            && actors.unless_deadlocked(target, WaitKind::Window, self.local.acquire()).await.is_some()
+        {
+            return;
+        }
         let barrier = async {
-            if !is_called_by(&self.status) {
-                std::future::pending::<()>().await;
-            }
+            let _wait = actors.note_wait(target, WaitKind::Barrier);
             let _ = self.send_barrier().await;
         };
         tokio::select! {
@@ -252,6 +269,7 @@ impl HostedActor {
 /// All hosted actors of this node.
 #[derive(Default)]
 pub(crate) struct ActorTable {
+    node: NodeId,
     added: tokio::sync::Notify,
     inner: Mutex<ActorTableState>,
 }
@@ -266,6 +284,10 @@ struct ActorTableState {
 }
 
 impl ActorTable {
+    pub(crate) fn new(node: NodeId) -> ActorTable {
+        ActorTable { node, ..ActorTable::default() }
+    }
+
     fn lock(&self) -> MutexGuard<'_, ActorTableState> {
         self.inner.lock()
     }
@@ -278,7 +300,7 @@ impl ActorTable {
         spawned: Option<(u64, Incarnation)>,
     ) -> Result<Result<Arc<HostedActor>, NameTaken>, RegisterError> {
         check_name(name)?;
-        let hosted = Arc::new(HostedActor::new(addr, name, false, spawned)?);
+        let hosted = Arc::new(HostedActor::new(self.node, addr, name, false, spawned)?);
         let mut inner = self.lock();
         if inner.names.get(name).is_some_and(|id| inner.by_id.contains_key(id)) {
             return Ok(Err(NameTaken));
@@ -296,7 +318,7 @@ impl ActorTable {
         addr: Addr<A>,
     ) -> Result<Arc<HostedActor>, RegisterError> {
         check_name(group)?;
-        let hosted = Arc::new(HostedActor::new(addr, group, true, None)?);
+        let hosted = Arc::new(HostedActor::new(self.node, addr, group, true, None)?);
         let mut inner = self.lock();
         inner.groups.entry(group.to_owned()).or_default().insert(hosted.id);
         inner.by_id.insert(hosted.id, hosted.clone());
@@ -343,7 +365,7 @@ impl ActorTable {
         members.filter_map(|id| inner.by_id.get(id)).cloned().collect()
     }
 
-    fn all(&self) -> Vec<Arc<HostedActor>> {
+    pub(crate) fn all(&self) -> Vec<Arc<HostedActor>> {
         self.lock().by_id.values().cloned().collect()
     }
 

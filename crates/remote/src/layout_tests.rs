@@ -3,7 +3,7 @@
 use starling_core::wire::PROTOCOL_VERSION;
 use starling_testing::layouts::{assert_layouts, layout_of};
 
-use crate::{layout, route, spawned, wire};
+use crate::{deadlock, layout, route, spawned, wire};
 
 #[test]
 fn messages_keep_their_layouts() {
@@ -12,6 +12,7 @@ fn messages_keep_their_layouts() {
         layout_of::<wire::ToSender<'_>>(),
         // These are payloads.
         layout_of::<wire::ActorInfo>(),
+        layout_of::<(deadlock::Blocked, deadlock::Wait)>(),
         layout_of::<spawned::Snapshot>(),
         layout_of::<route::SerializedAddr>(),
         layout_of::<layout::Layout>(),

@@ -22,6 +22,7 @@
 mod actors;
 mod addr;
 mod busy_poll;
+mod deadlock;
 mod delivery;
 mod end;
 mod error;

@@ -13,16 +13,18 @@ use parking_lot::{Mutex, MutexGuard};
 use slab::Slab;
 use starling_core::ids::NodeId;
 use starling_runtime::mesh::{LinkReceiver, Mesh};
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
+use crate::actors::Actors;
 use crate::busy_poll::ReplyPoller;
+use crate::deadlock::WaitKind;
 use crate::end::EndReason;
 use crate::layout::LAYOUT_BYTES_MAX;
 use crate::message::{MessageDef, MessageType};
 use crate::outgoing::{Closed, SendQueue};
 use crate::spans::TraceContext;
 use crate::tells::LostTells;
-use crate::wire::{ActorId, NoReply, TARGETS_MAX, ToHost, ToSender, WINDOW};
+use crate::wire::{ActorId, BARRIERS_MAX, NoReply, TARGETS_MAX, ToHost, ToSender, WINDOW};
 
 /// The outcome of a request: the encoded answer, or the reason why there is none.
 pub(crate) type ReplyResult = Result<Bytes, NoReply>;
@@ -56,14 +58,23 @@ enum PendingRequest {
     Actor(oneshot::Sender<ReplyResult>, Weak<RemoteTarget>),
     /// The flush marker of [`RemoteTarget::drain`].
     Drain(Arc<RemoteTarget>),
+    /// A barrier. Dropping the sender reports its answer.
+    Barrier { _passed: oneshot::Sender<()>, _permit: OwnedSemaphorePermit },
 }
 
 /// An actor on the other side of the link. All its addresses share this value.
 pub(crate) struct RemoteTarget {
     peer: Arc<RemotePeer>,
     index: u32,
+    actor: ActorId,
     /// The flow control window: one permit for each further message that may be in flight. It closes with the link.
     pub(crate) window: Semaphore,
+    /// The number of messages that were admitted without a permit. As many permits are withheld later.
+    excess: AtomicU64,
+    /// Has a permit for each further barrier that may be in flight.
+    barriers: Arc<Semaphore>,
+    /// The number of flush markers that were sent.
+    flush_markers: AtomicU64,
     /// The number of tells that the other side has not reported as handled.
     unconfirmed: AtomicU64,
     /// The addresses that have sent tells. Each learns of all losses, since a report does not name the messages.
@@ -75,6 +86,22 @@ pub(crate) struct RemoteTarget {
     is_gone: AtomicBool,
     /// Set once a watched actor has ended.
     end: watch::Sender<Option<EndReason>>,
+}
+
+/// The right to send one message. Dropping it returns it to the window.
+pub(crate) struct Permit<'a>(&'a RemoteTarget);
+
+impl Permit<'_> {
+    /// Leaves the permit to the message, which was sent.
+    pub(crate) fn forget(self) {
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for Permit<'_> {
+    fn drop(&mut self) {
+        self.0.release(1);
+    }
 }
 
 /// The link is closed, for this reason.
@@ -186,7 +213,11 @@ impl RemotePeer {
         let target = Arc::new(RemoteTarget {
             peer: self.clone(),
             index: state.targets.len() as u32,
+            actor,
             window: Semaphore::new(WINDOW as usize),
+            excess: AtomicU64::new(0),
+            barriers: Arc::new(Semaphore::new(BARRIERS_MAX)),
+            flush_markers: AtomicU64::new(0),
             unconfirmed: AtomicU64::new(0),
             tellers: Mutex::default(),
             drains: AtomicU64::new(0),
@@ -306,7 +337,7 @@ impl RemotePeer {
             PendingRequest::Node(answer_tx) => answer_tx,
             PendingRequest::Actor(answer_tx, target) => {
                 if let Some(target) = target.upgrade() {
-                    target.window.add_permits(1);
+                    target.release(1);
                     if answer == Err(NoReply::NoActor) {
                         target.is_gone.store(true, Ordering::Release);
                     }
@@ -319,6 +350,7 @@ impl RemotePeer {
                 }
                 return;
             }
+            PendingRequest::Barrier { .. } => return,
         };
         // The caller may have stopped waiting.
         let _ = answer_tx.send(answer);
@@ -348,6 +380,41 @@ impl RemoteTarget {
 
     pub(crate) fn is_gone(&self) -> bool {
         self.is_gone.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn location(&self) -> (NodeId, ActorId) {
+        (self.peer.node, self.actor)
+    }
+
+    /// Waits for a permit of the window. If the handlers that hold it wait for the caller, it waits only for the messages
+    /// in the mailbox. `None` if the link is closed.
+    pub(crate) async fn acquire(&self, actors: &Actors) -> Option<Permit<'_>> {
+        match actors.unless_deadlocked(self.location(), WaitKind::Window, self.window.acquire()).await {
+            Some(permit) => permit.ok()?.forget(),
+            None => {
+                Box::pin(self.pass_barrier(actors)).await?;
+                self.excess.fetch_add(1, Ordering::AcqRel);
+            }
+        }
+        Some(Permit(self))
+    }
+
+    fn release(&self, permits: u64) {
+        let withhold = |excess: u64| (excess > 0).then(|| excess.saturating_sub(permits));
+        let excess = self.excess.fetch_update(Ordering::AcqRel, Ordering::Acquire, withhold).unwrap_or(0);
+        self.window.add_permits(permits.saturating_sub(excess) as usize);
+    }
+
+    /// Waits until the handlers of all earlier messages have started. `None` if the link is closed.
+    async fn pass_barrier(&self, actors: &Actors) -> Option<()> {
+        let _wait = actors.note_wait(self.location(), WaitKind::Barrier);
+        let (passed_tx, passed_rx) = oneshot::channel();
+        let permit = Arc::clone(&self.barriers).acquire_owned().await.ok()?;
+        let request = PendingRequest::Barrier { _passed: passed_tx, _permit: permit };
+        let barrier = |ask| ToHost::Barrier { target: self.index, ask };
+        self.peer.send_request(&mut self.peer.lock(), request, barrier).ok()?;
+        let _ = passed_rx.await;
+        Some(())
     }
 
     /// Sends a one-way message. The caller has acquired a permit of the window.
@@ -387,12 +454,15 @@ impl RemoteTarget {
     }
 
     /// Waits until each earlier tell is handled, or reported as lost.
-    pub(crate) async fn flush(self: &Arc<RemoteTarget>) {
-        let Ok(permit) = self.window.acquire().await else { return };
+    pub(crate) async fn flush(self: &Arc<RemoteTarget>, actors: &Actors) {
+        let Some(permit) = self.acquire(actors).await else { return };
         let (answer_tx, answer_rx) = oneshot::channel();
-        if self.send_flush_marker(PendingRequest::Actor(answer_tx, Arc::downgrade(self))).is_ok() {
+        if let Ok(batch) = self.send_flush_marker(PendingRequest::Actor(answer_tx, Arc::downgrade(self))) {
             permit.forget();
-            let _ = answer_rx.await;
+            let kind = WaitKind::Flush { address: 0, batch };
+            if actors.unless_deadlocked(self.location(), kind, answer_rx).await.is_none() {
+                self.pass_barrier(actors).await;
+            }
         } else {
             // The send queue has closed. The window closes once the lost tells are reported.
             let _ = self.end.subscribe().wait_for(|_| self.window.is_closed()).await;
@@ -409,8 +479,11 @@ impl RemoteTarget {
         }
     }
 
-    fn send_flush_marker(&self, request: PendingRequest) -> Result<(), LinkLost> {
-        self.peer.send_request(&mut self.peer.lock(), request, |ask| ToHost::Mark { target: self.index, ask })
+    /// Returns the number of the batch that the marker closes.
+    fn send_flush_marker(&self, request: PendingRequest) -> Result<u64, LinkLost> {
+        let mut state = self.peer.lock();
+        self.peer.send_request(&mut state, request, |ask| ToHost::Mark { target: self.index, ask })?;
+        Ok(self.flush_markers.fetch_add(1, Ordering::Relaxed))
     }
 
     pub(crate) fn has_unconfirmed_tells(&self) -> bool {
@@ -454,7 +527,7 @@ impl RemoteTarget {
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, |unconfirmed| Some(unconfirmed.saturating_sub(messages)))
             .unwrap_or_default();
         let settled = messages.min(previous);
-        self.window.add_permits(settled as usize);
+        self.release(settled);
         settled
     }
 

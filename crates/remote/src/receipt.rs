@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use serde::Serialize;
 
+use crate::deadlock::caller::Origin;
 use crate::hosted::HostedStatus;
 use crate::metrics::Sample;
 use crate::outgoing::SendQueue;
@@ -15,6 +16,7 @@ use crate::wire::{MESSAGE_BYTES_MAX, NoReply, ToSender};
 pub(crate) trait FlowControl: Send + Sync {
     /// The status of the actor that the messages are for.
     fn status(&self) -> &HostedStatus;
+    fn origin(&self) -> Origin;
     fn handled(&self);
     fn dropped(&self);
 }
@@ -35,6 +37,10 @@ impl Receipt {
 
     pub(crate) fn status(&self) -> Option<&HostedStatus> {
         self.0.as_deref().map(FlowControl::status)
+    }
+
+    pub(crate) fn origin(&self) -> Option<Origin> {
+        self.0.as_deref().map(FlowControl::origin)
     }
 
     /// Returns the message's permit before its handler has ended. It still counts in the mailbox depth.
@@ -71,6 +77,10 @@ impl FlowControl for ReleasedFlow {
         self.0.status()
     }
 
+    fn origin(&self) -> Origin {
+        self.0.origin()
+    }
+
     fn handled(&self) {
         self.status().released.fetch_sub(1, Ordering::Relaxed);
     }
@@ -92,8 +102,8 @@ impl Reply {
         Reply { ask, send_queue: Some(send_queue), receipt }
     }
 
-    pub(crate) fn status(&self) -> Option<&HostedStatus> {
-        self.receipt.as_ref()?.status()
+    pub(crate) fn receipt(&self) -> Option<&Receipt> {
+        self.receipt.as_ref()
     }
 
     /// Sends a handler's result.

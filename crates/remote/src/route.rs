@@ -12,7 +12,9 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use crate::actors::Actors;
-use crate::delivery::{Control, is_called_by};
+use crate::deadlock::WaitKind;
+use crate::deadlock::caller::{Origin, is_called_by};
+use crate::delivery::Control;
 use crate::end::{EndReason, wait_for_end};
 use crate::error::RemoteError;
 use crate::hosted::{HostedActor, HostedStatus, LocalFlow};
@@ -78,9 +80,20 @@ struct LocalTells {
     lost: Arc<LostTells>,
 }
 
+impl LocalTells {
+    /// A number that identifies the address.
+    fn address(&self) -> u64 {
+        Arc::as_ptr(&self.lost).addr() as u64
+    }
+}
+
 impl FlowControl for TellBatch<LocalTells> {
     fn status(&self) -> &HostedStatus {
         self.flow.actor.status()
+    }
+
+    fn origin(&self) -> Origin {
+        Origin::Tell { link: None, address: self.flow.address(), batch: self.number }
     }
 
     fn handled(&self) {
@@ -266,36 +279,43 @@ impl Address {
     pub(crate) async fn flush(&self) -> Result<(), RemoteError> {
         let route = self.current_route(Purpose::Tell);
         let hosted = if let Ok(Route::Local(hosted)) = &route { Some(&**hosted) } else { None };
-        let settled_rx = match hosted {
-            Some(hosted) if is_called_by(&hosted.status) => hosted.send_barrier(),
+        let (kind, settled_rx) = match hosted {
+            Some(hosted) if is_called_by(&hosted.status) => (WaitKind::Barrier, hosted.send_barrier()),
             _ => self.flush_locally(hosted),
         };
         // The wait must not keep the actor alive.
-        let route = route.map(drop);
+        let (local_actor, route) = (hosted.map(|hosted| hosted.id), route.map(drop));
+        let actors = self.actors()?;
         let told_targets = self.state.lock().told_targets.clone();
         for target in told_targets {
-            target.flush().await;
+            target.flush(actors).await;
         }
-        // The sender is dropped at once if there were no local tells.
-        let _ = settled_rx.await;
+        let target = (actors.node(), local_actor.unwrap_or_default());
+        if actors.unless_deadlocked(target, kind, settled_rx).await.is_none()
+            && let Some(passed_rx) = actors.hosted(target.1).map(|hosted| hosted.send_barrier())
+        {
+            let _wait = actors.note_wait(target, WaitKind::Barrier);
+            let _ = passed_rx.await;
+        }
         self.check_lost_tells().and(route)
     }
 
-    /// Closes the batch of local tells. The receiver completes once that is settled.
-    fn flush_locally(&self, hosted: Option<&HostedActor>) -> oneshot::Receiver<()> {
+    /// Closes the batch of local tells. The receiver completes once that is settled, or at once if there were none.
+    fn flush_locally(&self, hosted: Option<&HostedActor>) -> (WaitKind, oneshot::Receiver<()>) {
         let (settled_tx, settled_rx) = oneshot::channel();
         let mut state = self.state.lock();
         if let Some(hosted) = hosted {
             self.local_batch(&mut state, hosted);
         }
-        let Some(current) = &mut state.local_tells else { return settled_rx };
+        let Some(current) = &mut state.local_tells else { return (WaitKind::Barrier, settled_rx) };
         let flow = current.flow.clone();
+        let kind = WaitKind::Flush { address: flow.address(), batch: current.number };
         let batch = TellBatch::rotate(current, flow, move || drop(settled_tx));
         drop(state);
         if let Some(hosted) = hosted {
             hosted.send_control(Control::FlushMarker(batch));
         }
-        settled_rx
+        (kind, settled_rx)
     }
 
     /// Waits for the end of the actor that the address leads to now.

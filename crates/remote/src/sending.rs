@@ -9,6 +9,7 @@ use tokio::sync::{TryAcquireError, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::actors::scope;
+use crate::deadlock::WaitKind;
 use crate::delivery::{Delivered, ReplyChannel};
 use crate::error::{Refused, RemoteError};
 use crate::hosted::HostedActor;
@@ -30,14 +31,14 @@ impl Address {
         match self.route(Purpose::Tell).await? {
             Route::Local(hosted) => {
                 let enqueue = find(&hosted).ok_or_else(|| self.unknown_message_error::<M>(Vec::new()))?;
-                hosted.acquire().await;
+                hosted.acquire(self.actors()?).await;
                 self.tell_local(&hosted, enqueue, message);
             }
             Route::Remote(target) => {
                 if target.is_congested() {
                     target.wait_until_uncongested().await;
                 }
-                let permit = target.window.acquire().await.map_err(|_| self.link_error(&target))?;
+                let permit = target.acquire(self.actors()?).await.ok_or_else(|| self.link_error(&target))?;
                 self.tell_remote(&target, &message)?;
                 permit.forget();
             }
@@ -119,17 +120,19 @@ impl Address {
         match self.route(Purpose::Ask).await? {
             Route::Local(hosted) => {
                 let enqueue = find(&hosted).ok_or_else(|| self.unknown_message_error::<M>(Vec::new()))?;
-                hosted.acquire().await;
+                hosted.acquire(self.actors()?).await;
                 let receipt = Receipt::new(hosted.local.clone());
                 let Some(message) = message.take() else { return Err(self.stopped_error()) };
                 let (reply_tx, reply_rx) = oneshot::channel();
                 let channel = ReplyChannel::LocalAsk(receipt, reply_tx);
                 enqueue(&*hosted.addr, &mut Some(Delivered::new(message, channel, trace)));
+                let actors = self.actors()?;
+                let _wait = actors.note_wait((actors.node(), hosted.id), WaitKind::Answer);
                 drop(hosted);
                 reply_rx.await.map_err(|_| self.stopped_error())
             }
             Route::Remote(target) => {
-                let permit = target.window.acquire().await.map_err(|_| self.link_error(&target))?;
+                let permit = target.acquire(self.actors()?).await.ok_or_else(|| self.link_error(&target))?;
                 let Some(request) = message.take() else { return Err(self.stopped_error()) };
                 let sent = with_encoded(&request, |payload| target.ask(&MessageType::of::<M>(), payload, trace))?;
                 let reply_rx = match sent {
@@ -140,6 +143,7 @@ impl Address {
                     }
                 };
                 permit.forget();
+                let _wait = self.actors()?.note_wait(target.location(), WaitKind::Answer);
                 let Ok(answer) = target.peer().poller.wait(reply_rx).await else {
                     if !target.peer().was_open() {
                         *message = Some(request);

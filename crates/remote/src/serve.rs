@@ -12,8 +12,10 @@ use futures::stream::FuturesUnordered;
 use starling_core::ids::NodeId;
 use starling_core::protocol::V11;
 use starling_runtime::mesh::{Link, Offence};
+use tokio::sync::Semaphore;
 
 use crate::actors::{Actors, scope};
+use crate::deadlock::caller::Origin;
 use crate::delivery::Control;
 use crate::end::{EndWatch, wait_for_end};
 use crate::hosted::{HostedActor, HostedStatus};
@@ -24,8 +26,8 @@ use crate::receipt::{FlowControl, Receipt, Reply};
 use crate::spans::TraceContext;
 use crate::tells::TellBatch;
 use crate::wire::{
-    ActorId, CREDIT_BATCH, LAYOUTS_BYTES_MAX, MESSAGES_MAX, NAME_BYTES_MAX, NoReply, TARGETS_MAX, ToHost, ToSender,
-    WINDOW,
+    ActorId, BARRIERS_MAX, CREDIT_BATCH, LAYOUTS_BYTES_MAX, MESSAGES_MAX, NAME_BYTES_MAX, NoReply, TARGETS_MAX, ToHost,
+    ToSender, WINDOW,
 };
 
 /// The reason why this side closes a link.
@@ -57,10 +59,15 @@ struct ServedTarget {
     /// is looked up.
     dispatch: Vec<Option<Result<&'static Handling, Vec<u32>>>>,
     is_watched: bool,
+    /// The number of messages that may be unhandled. Each barrier adds one.
+    window: u32,
+    /// Has a permit for each further barrier that may wait in the mailbox.
+    barriers: Arc<Semaphore>,
 }
 
 /// The messages of this link that the actor has not handled yet.
 pub(crate) struct LinkFlow {
+    sender: NodeId,
     target: u32,
     status: Arc<HostedStatus>,
     send_queue: Arc<SendQueue>,
@@ -74,6 +81,10 @@ pub(crate) struct LinkFlow {
 impl FlowControl for TellBatch<Arc<LinkFlow>> {
     fn status(&self) -> &HostedStatus {
         &self.flow.status
+    }
+
+    fn origin(&self) -> Origin {
+        Origin::Tell { link: Some(self.flow.sender), address: 0, batch: self.number }
     }
 
     fn handled(&self) {
@@ -119,6 +130,10 @@ impl LinkFlow {
 impl FlowControl for LinkFlow {
     fn status(&self) -> &HostedStatus {
         &self.status
+    }
+
+    fn origin(&self) -> Origin {
+        Origin::Ask { link: Some(self.sender) }
     }
 
     fn handled(&self) {
@@ -226,6 +241,7 @@ impl ServedLink {
                 }
                 let hosted = self.actors.hosted(actor);
                 let flow = Arc::new(LinkFlow {
+                    sender: peer,
                     target: self.targets.len() as u32,
                     status: hosted.as_ref().map_or_else(Arc::default, |hosted| hosted.status.clone()),
                     send_queue: self.send_queue.clone(),
@@ -243,6 +259,8 @@ impl ServedLink {
                     flow,
                     dispatch: Vec::new(),
                     is_watched: false,
+                    window: WINDOW,
+                    barriers: Arc::new(Semaphore::new(BARRIERS_MAX)),
                 });
             }
             ToHost::Tell { target, message, payload } => {
@@ -283,6 +301,17 @@ impl ServedLink {
                 target.count_arrival(&target.flow.flush_markers)?;
                 target.flush(Reply::new(ask, self.send_queue.clone(), None));
             }
+            ToHost::Barrier { target, ask } => {
+                let target = self.targets.get_mut(target as usize).ok_or(ProtocolError::UnknownId)?;
+                let permit = target.barriers.clone().try_acquire_owned().map_err(|_| ProtocolError::WindowExceeded)?;
+                target.window = target.window.saturating_add(1);
+                // Dropping the reply answers.
+                let signal = Box::new((permit, Reply::new(ask, self.send_queue.clone(), None)));
+                if let Some(hosted) = target.hosted() {
+                    hosted.send_control(Control::Barrier(signal));
+                }
+            }
+            ToHost::Waits { ask } => Reply::new(ask, self.send_queue.clone(), None).send(&self.actors.report_waits()),
             ToHost::Watch { target } => {
                 let target = self.targets.get_mut(target as usize).ok_or(ProtocolError::UnknownId)?;
                 if !std::mem::replace(&mut target.is_watched, true) {
@@ -365,7 +394,7 @@ impl ServedTarget {
         counter.fetch_add(1, Ordering::Relaxed);
         // The sender also counts handled messages that were not reported to it, so a correct one stays within the
         // limit.
-        if unhandled > WINDOW { Err(ProtocolError::WindowExceeded) } else { Ok(()) }
+        if unhandled > self.window { Err(ProtocolError::WindowExceeded) } else { Ok(()) }
     }
 }
 

@@ -11,6 +11,8 @@ use crate::wire::NoReply;
 /// dropped when all tells up to its flush are settled, in whatever order their handlers end.
 pub(crate) struct TellBatch<F> {
     pub(crate) flow: F,
+    /// The number of earlier batches.
+    pub(crate) number: u64,
     successor: Mutex<Option<Successor<F>>>,
 }
 
@@ -21,7 +23,7 @@ struct Successor<F> {
 
 impl<F> TellBatch<F> {
     pub(crate) fn new(flow: F) -> Arc<TellBatch<F>> {
-        Arc::new(TellBatch { flow, successor: Mutex::new(None) })
+        Arc::new(TellBatch { flow, number: 0, successor: Mutex::new(None) })
     }
 
     /// Replaces `current` with a new batch, and returns the old one. `on_settled` runs when that is dropped.
@@ -30,7 +32,7 @@ impl<F> TellBatch<F> {
         flow: F,
         on_settled: impl FnOnce() + Send + 'static,
     ) -> Arc<TellBatch<F>> {
-        let batch = TellBatch::new(flow);
+        let batch = Arc::new(TellBatch { flow, number: current.number + 1, successor: Mutex::new(None) });
         *current.successor.lock() = Some(Successor { batch: batch.clone(), on_settled: Box::new(on_settled) });
         std::mem::replace(current, batch)
     }

@@ -122,7 +122,7 @@ async fn a_message_of_another_version_or_shape_is_refused_by_name() {
     target.report_losses_to(&lost);
     target.window.try_acquire().unwrap().forget();
     target.tell(&defined_as(MessageDef { name: "no::Such", ..Ping::DEF }), &[5], None).unwrap();
-    target.flush().await;
+    target.flush(&sender_actors).await;
     assert_eq!(lost.take(), Some((1, unknown)));
 }
 

@@ -16,6 +16,8 @@ pub(crate) const WINDOW: u32 = 4096;
 /// The number of handled messages after which credit is returned. It is a fraction of the window, so that a sender
 /// with a full window does not wait for messages that are already handled.
 pub(crate) const CREDIT_BATCH: u32 = 512;
+/// The largest number of unanswered barriers from one node to one actor on another.
+pub(crate) const BARRIERS_MAX: usize = 1024;
 /// The largest number of actors that one link leads to.
 pub(crate) const TARGETS_MAX: usize = 65_536;
 /// The largest number of message types on one link.
@@ -77,6 +79,11 @@ pub(crate) enum ToHost<'a> {
     },
     /// Gives the trace context of the next `Tell` or `Ask`. Since protocol 11.
     Trace(TraceContext),
+    /// Requests an answer once the handlers of all earlier messages have started, and permits one more message beyond
+    /// the window. Since protocol 12.
+    Barrier { target: u32, ask: u32 },
+    /// Asks what the handlers of the receiving node [wait for](crate::deadlock). Since protocol 12.
+    Waits { ask: u32 },
 }
 
 /// The version of a spawned actor's snapshot. Of two versions with the same spec the later one is greater.

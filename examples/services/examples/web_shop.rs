@@ -2,9 +2,11 @@
 //! The README has the commands.
 //!
 //! `POST /carts/USER/ITEM` adds an item, `GET /carts/USER` lists them, and `POST /checkout/USER` makes an order, which
-//! every node logs.
+//! every node logs. A cart that nobody has changed for a day deletes itself. `POST /transfers/USER/FRIEND` moves a cart's
+//! items to another one, so that no crash loses or doubles them.
 //!
-//! Start a killed node again with the same command. A cart that nobody has changed for a day deletes itself.
+//! Start a killed node again with the same command, even if it has lost its directory. `GET /ready` and
+//! `GET /safe-to-stop` are for rolling restarts.
 
 #![allow(clippy::print_stdout, reason = "what the example shows is its output")]
 
@@ -20,7 +22,8 @@ use clap::Parser;
 use serde::{Deserialize, Serialize};
 use starling::entities::{Context, Durable, Entities, Entity, EntityError, Handler};
 use starling::mesh::parse_addr;
-use starling::{ClusterSecret, DataDir, Node, NodeConfig, NodeRole};
+use starling::{ClusterSecret, DataDir, MeshOptions, Node, NodeConfig, NodeHandle, NodeRole};
+use tokio::signal::unix::{SignalKind, signal};
 
 const CART_LIFETIME: Duration = Duration::from_hours(24);
 const ORDERS: &str = "orders";
@@ -66,6 +69,32 @@ impl Handler<List> for Cart {
     }
 }
 
+/// Moves all items to the cart of this user, and answers with their number.
+#[derive(Serialize, Deserialize)]
+struct Transfer(String);
+
+impl Handler<Transfer> for Cart {
+    type Reply = Result<usize, EntityError>;
+
+    async fn handle(&mut self, Transfer(friend): Transfer, context: &mut Context<Cart>) -> Self::Reply {
+        // The post is stored together with the empty cart. After a `send`, a crash could leave the items in both.
+        context.post(&context.entity::<Cart>(friend), Receive(self.items.clone()))?;
+        Ok(std::mem::take(&mut self.items).len())
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Receive(Vec<String>);
+
+impl Handler<Receive> for Cart {
+    type Reply = ();
+
+    async fn handle(&mut self, Receive(items): Receive, context: &mut Context<Cart>) {
+        self.items.extend(items);
+        context.remind_after("abandoned", CART_LIFETIME).expect("it is the only reminder");
+    }
+}
+
 /// Deletes the cart, and answers with its items.
 #[derive(Serialize, Deserialize)]
 struct Checkout;
@@ -79,7 +108,7 @@ impl Handler<Checkout> for Cart {
     }
 }
 
-starling::entity!(durable Cart: Add, List, Checkout);
+starling::entity!(durable Cart: Add, List, Transfer, Receive, Checkout);
 
 #[derive(Serialize, Deserialize)]
 struct Order {
@@ -89,7 +118,7 @@ struct Order {
 
 type Response<T> = Result<Json<T>, (StatusCode, String)>;
 
-fn respond<T>(outcome: Result<T, EntityError>) -> Response<T> {
+fn respond<T>(outcome: Result<T, impl ToString>) -> Response<T> {
     outcome.map(Json).map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))
 }
 
@@ -99,6 +128,10 @@ async fn add(State(shop): State<Entities>, Path((user, item)): Path<(String, Str
 
 async fn list(State(shop): State<Entities>, Path(user): Path<String>) -> Response<Vec<String>> {
     respond(shop.entity::<Cart>(user).send(List).await)
+}
+
+async fn transfer(State(shop): State<Entities>, Path((user, friend)): Path<(String, String)>) -> Response<usize> {
+    respond(shop.entity::<Cart>(user).send(Transfer(friend)).await.flatten())
 }
 
 async fn checkout(State(shop): State<Entities>, Path(user): Path<String>) -> Response<Order> {
@@ -128,12 +161,22 @@ async fn log_orders(shop: Entities) {
     }
 }
 
-/// Reports when the carts are on the disks of three nodes.
-async fn log_voters(node: &Node) {
-    while node.status().quorum.is_none_or(|quorum| quorum.voters.len() < 3) {
+async fn log_readiness(node: NodeHandle) {
+    while node.check_ready().is_err() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    eprintln!("three nodes vote: any one of them may fail");
+    eprintln!("the node is ready");
+}
+
+/// Ends at Ctrl-C, or at the SIGTERM of Kubernetes or systemd.
+fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
 }
 
 #[derive(Parser)]
@@ -150,9 +193,10 @@ struct Options {
     #[arg(long, default_value = "127.0.0.1:8701")]
     node: String,
 
-    /// A node of the cluster to join. The secret comes from `STARLING_SECRET` or from the default secret file.
-    #[arg(long)]
-    join: Option<String>,
+    /// The nodes that start the cluster, the same list on each. Without it, this node is a cluster of its own. The secret
+    /// comes from `STARLING_SECRET` or from the default secret file.
+    #[arg(long, value_delimiter = ',')]
+    join: Vec<String>,
 }
 
 async fn start_node(options: &Options) -> anyhow::Result<Node> {
@@ -163,12 +207,13 @@ async fn start_node(options: &Options) -> anyhow::Result<Node> {
     };
     let config = NodeConfig {
         listen: vec![parse_addr(&options.node)?],
-        join: options.join.as_deref().map(parse_addr).transpose()?.into_iter().collect(),
+        join: options.join.iter().map(|addr| parse_addr(addr)).collect::<Result<_, _>>()?,
         secret: Some(secret),
         data_dir: Some(DataDir::At(options.data_dir.clone())),
         ..NodeConfig::new(NodeRole::Auto)
     };
-    Ok(Node::start_with(config, starling::MeshOptions::default().death_timeout(Duration::from_secs(30))).await?)
+    let mesh = MeshOptions::default().death_timeout(Duration::from_secs(30));
+    Ok(Node::start_with(config, if options.join.is_empty() { mesh } else { mesh.bootstrap_together() }).await?)
 }
 
 #[tokio::main]
@@ -176,20 +221,24 @@ async fn main() -> anyhow::Result<()> {
     let options = Options::parse();
     let node = start_node(&options).await?;
     tokio::spawn(log_orders(node.entities().clone()));
+    tokio::spawn(log_readiness(node.handle()));
+    let probes = Router::new()
+        .route("/ready", get(async |State(node): State<NodeHandle>| respond(node.check_ready())))
+        .route("/safe-to-stop", get(async |State(node): State<NodeHandle>| respond(node.check_safe_to_stop())))
+        .with_state(node.handle());
     let router = Router::new()
         .route("/carts/{user}", get(list))
         .route("/carts/{user}/{item}", post(add))
         .route("/checkout/{user}", post(checkout))
-        .with_state(node.entities().clone());
+        .route("/transfers/{user}/{friend}", post(transfer))
+        .with_state(node.entities().clone())
+        .merge(probes);
+    let stop = stop_signal()?;
     let listener = tokio::net::TcpListener::bind(options.listen).await?;
     println!("other nodes join with --join {}", node.listen_addrs()[0]);
     println!("listening on http://{}", listener.local_addr()?);
-    let serve = axum::serve(listener, router).with_graceful_shutdown(async { drop(tokio::signal::ctrl_c().await) });
-    tokio::select! {
-        served = serve => served?,
-        () = async { log_voters(&node).await; std::future::pending().await } => {}
-    }
-    // Hands this node's carts to the others.
+    axum::serve(listener, router).with_graceful_shutdown(stop).await?;
+    // Hands this node's carts and its vote to the others.
     node.shutdown().await;
     Ok(())
 }

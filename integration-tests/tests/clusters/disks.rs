@@ -215,10 +215,7 @@ async fn a_node_with_a_corrupt_log_names_the_file_and_fails_to_start_without_aff
         std::fs::write(&log, damaged).unwrap();
         let stderr = expect_start_failure(&mut auto.command(stopped));
         assert!(stderr.contains(&format!("{} is damaged", log.display())), "{stderr}");
-        assert!(
-            stderr.contains("restore the directory, or start the node as a new one with another --data-dir"),
-            "{stderr}"
-        );
+        assert!(stderr.contains("start the node as a new one, with another --data-dir and with --join"), "{stderr}");
         assert_eq!(std::fs::read(&log).unwrap(), damaged, "it was left alone");
     }
     std::fs::remove_file(&log).unwrap();

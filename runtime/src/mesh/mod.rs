@@ -370,6 +370,12 @@ impl Mesh {
         self.join_boxed(addr).await
     }
 
+    /// Connects to whichever node is at an address, as [`join`](Self::join) does, but keeps no seed.
+    #[doc(hidden)]
+    pub fn dial<'a>(&'a self, addr: &'a Multiaddr) -> BoxFuture<'a, Result<NodeId, MeshError>> {
+        Box::pin(seeds::try_all(self.shared(), addr, None))
+    }
+
     /// Adds a seed address like [`join`](Self::join), without waiting for a connection.
     pub async fn join_later(&self, addr: &Multiaddr) -> Result<(), MeshError> {
         seeds::join_later(self.shared(), addr).await

@@ -177,7 +177,11 @@ fn classify_join(addr: &Multiaddr, joined: &Result<NodeId, MeshError>) -> JoinOu
 }
 
 /// Resolves `addr`, and joins at the first IP address where a node answers.
-async fn try_all(shared: &MeshShared, addr: &Multiaddr, expected: Option<PeerId>) -> Result<NodeId, MeshError> {
+pub(crate) async fn try_all(
+    shared: &MeshShared,
+    addr: &Multiaddr,
+    expected: Option<PeerId>,
+) -> Result<NodeId, MeshError> {
     let mut failure = None;
     for ip in addr::resolve(addr).await? {
         let target = (ip.clone(), addr::peer_in(addr).or(expected));

@@ -14,6 +14,7 @@ macro_rules! return_on_linux {
     };
 }
 
+pub mod crashes;
 #[cfg(target_os = "linux")]
 mod huge_pages;
 #[cfg(target_os = "linux")]

@@ -18,6 +18,7 @@ mod profile;
 #[cfg(all(feature = "array-linalg", feature = "array-zarr", feature = "formats", feature = "frame"))]
 mod released_tasks;
 mod remote;
+mod remote_cycles;
 mod remote_delivery;
 mod remote_layouts;
 mod snapshots;

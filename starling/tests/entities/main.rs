@@ -5,5 +5,7 @@
 mod calls;
 mod clusters;
 mod common;
+mod crashes;
+mod operations;
 mod program;
 mod topics;

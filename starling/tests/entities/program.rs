@@ -1,5 +1,6 @@
 //! The entities of the tests.
 
+use std::hint::black_box;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -13,10 +14,22 @@ pub(crate) struct Account {
     pub(crate) entries: Vec<u64>,
     pub(crate) note: String,
     pub(crate) reminded: Vec<String>,
+    trap: Trap,
 }
 
 impl Entity for Account {
     const NAME: &str = "account";
+}
+
+/// A field whose loading crashes if it is set.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(from = "bool")]
+pub(crate) struct Trap(bool);
+
+impl From<bool> for Trap {
+    fn from(is_set: bool) -> Trap {
+        Trap(is_set && overflow(0) > 0)
+    }
 }
 
 impl Durable for Account {
@@ -24,11 +37,18 @@ impl Durable for Account {
         if name == "slow" {
             return tokio::time::sleep(Duration::from_millis(1_500)).await;
         }
+        if name == "overflow" {
+            overflow(0);
+        }
         self.reminded.push(name.to_owned());
         if self.reminded.iter().filter(|other| *other == name).count() == 3 {
             context.cancel_reminder(name);
         }
     }
+}
+
+fn overflow(depth: u64) -> u64 {
+    if black_box(true) { black_box(overflow(depth + 1)) + 1 } else { depth }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -38,6 +58,9 @@ pub(crate) enum Command {
     Note(String),
     PushAndPanic,
     Hang,
+    Overflow,
+    KillProcess,
+    SetTrap,
     Delete,
     Remind { name: String, after: Duration, is_periodic: bool },
 }
@@ -60,6 +83,15 @@ impl Handler<Command> for Account {
                 panic!("for the test");
             }
             Command::Hang => std::future::pending().await,
+            Command::Overflow => self.entries.push(overflow(0)),
+            Command::SetTrap => {
+                self.trap = Trap(true);
+                return Account::default();
+            }
+            Command::KillProcess => {
+                std::process::Command::new("sh").args(["-c", "kill -9 $PPID"]).status().unwrap();
+                std::future::pending().await
+            }
             Command::Delete => context.delete(),
             Command::Remind { name, after, is_periodic: true } => context.remind_every(&name, after).unwrap(),
             Command::Remind { name, after, .. } => context.remind_after(&name, after).unwrap(),

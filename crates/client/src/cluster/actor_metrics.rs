@@ -1,9 +1,10 @@
-//! Collects the metrics of actors directly from their nodes.
+//! Collects the metrics of actors directly from their nodes, and those of entities from the leader.
 
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
+use starling_core::protocol::EntityOverview;
 use starling_link::{Hello, question};
 use starling_remote::ActorMetrics;
 use starling_runtime::mesh::{Member, Mesh, Role};
@@ -17,8 +18,7 @@ const CONCURRENT_REQUESTS_MAX: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
-    /// The metrics of each node's actors. Nodes of protocol 10 are omitted, and so are those that do not answer within
-    /// 2 seconds.
+    /// The metrics of each node's actors. Nodes that do not answer within 2 seconds are omitted.
     #[doc(hidden)]
     #[inline(never)]
     pub fn actor_metrics(&self) -> BoxFuture<'_, Vec<(Member, Vec<ActorMetrics>)>> {
@@ -27,6 +27,14 @@ impl Cluster {
         let requests: Vec<BoxFuture<'_, _>> = hosts.map(|member| request_metrics(mesh, member).boxed()).collect();
         let replies = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS_MAX).collect::<Vec<_>>();
         replies.map(|replies| replies.into_iter().flatten().collect()).boxed()
+    }
+
+    /// The leader's report on entities. `None` if the cluster has none, or the leader does not answer within 2 seconds.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn entity_overview(&self) -> BoxFuture<'_, Option<EntityOverview>> {
+        let ask = async { question::ask(self.mesh(), self.leader()?, &Hello::EntityOverview).await.ok()? };
+        timeout(REQUEST_TIMEOUT, ask).map(|answer| answer.ok().flatten()).boxed()
     }
 }
 

@@ -24,6 +24,7 @@
 // `starling` does not export this module, and a new message should break every match that lacks it.
 #![allow(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 
+mod entities;
 mod exchanges;
 mod explanation;
 mod fingerprints;
@@ -35,6 +36,7 @@ mod messages;
 mod tests;
 mod v10;
 
+pub use self::entities::{EntityHost, EntityLoad, EntityOverview, EntityTypeOverview};
 pub use self::exchanges::{ExchangeEvent, ExchangeStats};
 pub use self::explanation::{ObstacleReason, StateReason, TaskExplanation, WorkerObstacle};
 pub use self::fingerprints::{
@@ -48,6 +50,8 @@ pub use self::messages::{ClientMessage, ClientReply, WorkerMessage, WorkerOrder}
 
 /// The first protocol whose links carry envelopes.
 pub const V11: u32 = 11;
+/// The first protocol with posts between entities, and with the handover of votes.
+pub const V12: u32 = 12;
 
 /// A type of the current protocol that extends a released one.
 pub trait Envelope: Sized {

@@ -1,9 +1,13 @@
 //! The leader's side: it serves the session of each node, grants leases, and publishes routes and topic filters.
 //!
 //! - `placement`: the owners of shards. `writer`: their loads and commits. `reminders`: wakes entities.
+//! - `versions`: the hosted version of each type. `post_office`: posts and dead letters. `admin`: requests of operators.
 
+mod admin;
 mod placement;
+pub(crate) mod post_office;
 mod reminders;
+pub(crate) mod versions;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,24 +16,29 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use starling_core::ids::{NodeId, Term};
-use starling_quorum::Quorum;
+use starling_core::protocol::{EntityLoad, V12};
+use starling_quorum::{Quorum, TableError, View};
 use tokio::sync::{Notify, mpsc};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::admin::AdminJob;
 use self::placement::Placement;
+use self::post_office::PostOffice;
+use self::versions::{VERSION_KEYS, Versions};
 use self::writer::QueuedBatch;
 use crate::environment::Connection;
-use crate::ids::{NAME_BYTES_MAX, SHARDS};
+use crate::ids::{EntityId, NAME_BYTES_MAX, SHARDS, shard_of};
+use crate::mail::COUNTS_KEY;
 use crate::node::EntityNode;
 use crate::outbox::Outbox;
 use crate::session::SILENCE_TIMEOUT;
 use crate::topics::FILTER_BYTES;
-use crate::wire::{self, FromCoordinator, Join, ToCoordinator};
+use crate::wire::{self, BatchMail, FromCoordinator, Join, MailState, ToCoordinator};
 
 /// The time after which a [lease](crate::session::LEASE) has ended even by a slow clock. A new coordinator waits this
 /// long for the leases of its predecessor. The nodes join meanwhile.
@@ -42,13 +51,17 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 const TYPES_MAX: usize = 1024;
 /// The largest number of batches that wait. Each session has at most one.
 const QUEUED_BATCHES_MAX: usize = 1024;
+/// The largest number of jobs of operators that wait for the writer. Further ones wait on their connections.
+const QUEUED_ADMIN_JOBS_MAX: usize = 16;
+/// The pause before the nodes are asked again whether they speak protocol 12, or the table is read again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Starts a coordinator for each term in which this node leads, when the first session arrives.
 pub(crate) struct Coordinators {
     node: Arc<EntityNode>,
     quorum: Quorum,
     is_fencing: bool,
-    /// The Raft term of the last coordinator. It ends with that term, and no other replaces it within the term.
+    /// The term of the last coordinator. It ends with that term, and no other replaces it within the term.
     last: Mutex<(Term, std::sync::Weak<Coordinator>)>,
 }
 
@@ -59,26 +72,39 @@ impl Coordinators {
 
     /// The coordinator of the current term. `None` unless this node leads.
     pub(crate) fn current(&self) -> Option<Arc<Coordinator>> {
+        // The lease is read under the lock, so that no coordinator of an earlier term replaces a later one.
+        let mut last = self.last.lock();
         let raft_term = self.quorum.has_leader_lease()?;
         let terms_after = Some(self.quorum.ledger().terms_after).filter(|term| *term != Term::default())?;
-        let mut last = self.last.lock();
-        if last.0 >= raft_term {
-            return last.1.upgrade().filter(|coordinator| !coordinator.ended.is_cancelled());
+        let term = terms_after.after(raft_term.0);
+        if last.0 == term {
+            drop(last);
+            return self.running();
         }
         let (batches, queued_batches) = mpsc::channel(QUEUED_BATCHES_MAX);
+        let (admin_jobs, queued_admin_jobs) = mpsc::channel(QUEUED_ADMIN_JOBS_MAX);
         let coordinator = Arc::new(Coordinator {
             node: Arc::clone(&self.node),
             quorum: self.quorum.clone(),
+            founded: terms_after,
             raft_term,
             is_fencing: self.is_fencing,
-            state: Mutex::new(State::new(terms_after.after(raft_term.0))),
+            state: Mutex::new(State::new(terms_after, term)),
             wake: Notify::new(),
             batches,
+            admin_jobs,
+            metadata_changed: Notify::new(),
+            is_serving: CancellationToken::new(),
             ended: CancellationToken::new(),
         });
-        *last = (raft_term, Arc::downgrade(&coordinator));
-        self.node.spawn(Arc::clone(&coordinator).run(queued_batches));
+        *last = (term, Arc::downgrade(&coordinator));
+        self.node.spawn(Arc::clone(&coordinator).run(queued_batches, queued_admin_jobs));
         Some(coordinator)
+    }
+
+    /// The last coordinator, unless it has ended.
+    pub(crate) fn running(&self) -> Option<Arc<Coordinator>> {
+        self.last.lock().1.upgrade().filter(|coordinator| !coordinator.ended.is_cancelled())
     }
 }
 
@@ -86,17 +112,28 @@ impl Coordinators {
 pub(crate) struct Coordinator {
     node: Arc<EntityNode>,
     quorum: Quorum,
+    /// The term with which the cluster was founded.
+    founded: Term,
     raft_term: Term,
     is_fencing: bool,
     state: Mutex<State>,
     /// Signals that there is something to publish.
     wake: Notify,
     batches: mpsc::Sender<QueuedBatch>,
+    admin_jobs: mpsc::Sender<AdminJob>,
+    /// Signals that the writer has rows of versions or counts to write.
+    metadata_changed: Notify,
+    /// Cancelled once the first routes are published.
+    is_serving: CancellationToken,
     ended: CancellationToken,
 }
 
 struct State {
     placement: Placement,
+    versions: Versions,
+    mail: PostOffice,
+    /// The number of log entries that this coordinator has committed.
+    commits: u64,
     /// The nodes that may have a lease.
     members: BTreeMap<NodeId, Member>,
     /// Counts the updates of topic filters.
@@ -117,6 +154,10 @@ struct Member {
     filters_seen: u64,
     /// The version of the filters that all nodes must see before this node's subscription is confirmed.
     awaited_filters: Option<u64>,
+    /// What the node was last told.
+    mail_state: MailState,
+    /// Its last report, indexed as its types.
+    loads: Vec<EntityLoad>,
 }
 
 /// One session.
@@ -126,22 +167,75 @@ struct Peer {
     type_names: Vec<String>,
     /// True while a batch of the session is unanswered.
     has_batch: AtomicBool,
+    /// True if the node speaks protocol 12.
+    knows_mail: bool,
     outbox: Arc<Outbox>,
 }
 
 impl Coordinator {
     /// Runs until the term ends.
-    async fn run(self: Arc<Coordinator>, batches: mpsc::Receiver<QueuedBatch>) {
+    async fn run(self: Arc<Coordinator>, batches: mpsc::Receiver<QueuedBatch>, admin_jobs: mpsc::Receiver<AdminJob>) {
         let mut view = self.quorum.view();
-        let next_term = async { drop(view.wait_for(|view| view.term > self.raft_term).await) };
+        // The view may be behind at first. It changes to another cluster if this node abandons its own.
+        let mut has_begun = false;
+        let has_ended = |view: &View| {
+            has_begun |= view.founded == self.founded;
+            view.term > self.raft_term || (has_begun && view.founded != self.founded)
+        };
+        let serve = async {
+            while let Err(error) = self.load_metadata().await {
+                tracing::error!(%error, "entities are not served yet");
+                sleep(RETRY_INTERVAL).await;
+            }
+            tokio::select! {
+                biased;
+                () = self.run_timer() => {}
+                _ = writer::run(&self, batches, admin_jobs) => {}
+                () = reminders::run(&self) => {}
+                () = post_office::run(&self) => {}
+                () = self.wait_for_upgrade() => {}
+            }
+        };
         tokio::select! {
             biased;
-            () = next_term => {}
-            () = self.run_timer() => {}
-            _ = writer::run(&self, batches) => {}
-            () = reminders::run(&self) => {}
+            () = view.wait_for(has_ended).map(drop) => {}
+            () = serve => {}
         }
         self.ended.cancel();
+    }
+
+    async fn load_metadata(&self) -> Result<(), TableError> {
+        if !self.quorum.ledger().has_table() {
+            return Ok(());
+        }
+        let (after, end) = (Bytes::from_static(VERSION_KEYS.0), Bytes::from_static(VERSION_KEYS.1));
+        let (versions, _) = self.quorum.scan_table(after, end, usize::MAX).await?;
+        let counts = self.quorum.read_table(vec![Bytes::from_static(COUNTS_KEY)], 0).await?;
+        let mut state = self.state.lock();
+        state.versions.load(&versions);
+        counts.iter().flatten().for_each(|row| state.mail.load(row));
+        Ok(())
+    }
+
+    /// Allows posts if all nodes speak protocol 12, and returns whether they are allowed.
+    async fn check_upgrade(&self) -> bool {
+        if self.state.lock().mail.state() == MailState::Unsupported {
+            let voters = self.quorum.view().borrow().voters.clone();
+            if self.node.environment.check_protocol(V12, voters).await.is_err() {
+                return false;
+            }
+            self.state.lock().mail.open();
+            self.wake.notify_one();
+        }
+        true
+    }
+
+    /// Never returns.
+    async fn wait_for_upgrade(&self) {
+        while !self.check_upgrade().await {
+            sleep(RETRY_INTERVAL).await;
+        }
+        std::future::pending().await
     }
 
     fn has_leader_lease(&self) -> bool {
@@ -151,22 +245,27 @@ impl Coordinator {
     /// Expires leases and publishes changes.
     async fn run_timer(&self) {
         let started = Instant::now();
-        tokio::time::sleep(LEASE_EXPIRY).await;
+        sleep(LEASE_EXPIRY).await;
         let mut last_tick = started;
         loop {
             let now = Instant::now();
             let was_paused = now - std::mem::replace(&mut last_tick, now) > SILENCE_TIMEOUT / 2;
-            let has_leader_lease = self.has_leader_lease();
+            let (has_leader_lease, voters) = (self.has_leader_lease(), self.quorum.view().borrow().voters.clone());
             {
-                let mut state = self.state.lock();
+                let state = &mut *self.state.lock();
                 if was_paused {
                     // The pings of the meantime have not been read yet.
                     state.members.values_mut().for_each(|member| member.last_ping = now);
                 }
                 if has_leader_lease {
+                    state.versions.update(&state.placement.hosts, &voters, now);
                     state.expire_members(now);
                     state.publish();
-                    self.answer_pings(&mut state, None);
+                    self.answer_pings(state, None);
+                    self.is_serving.cancel();
+                    if state.versions.has_changes() || state.mail.has_changes() {
+                        self.metadata_changed.notify_one();
+                    }
                 }
             }
             let _ = timeout(TICK, self.wake.notified()).await;
@@ -186,7 +285,8 @@ impl Coordinator {
     /// Serves a session until it closes or the term ends.
     pub(crate) async fn serve(self: Arc<Coordinator>, node: NodeId, connection: Connection) {
         let outbox = Arc::new(Outbox::default());
-        let receive = async { self.ended.run_until_cancelled(self.receive(node, &outbox, connection.stream)).await? };
+        let receive = self.receive(node, connection.protocol, &outbox, connection.stream);
+        let receive = async { self.ended.run_until_cancelled(receive).await? };
         outbox.serve(connection.sink, receive).await;
         let mut state = self.state.lock();
         if state.members.get(&node).is_some_and(|member| Arc::ptr_eq(&member.peer.outbox, &outbox)) {
@@ -196,16 +296,28 @@ impl Coordinator {
     }
 
     /// Returns when the session is closed, malformed or expired.
-    async fn receive(&self, node: NodeId, outbox: &Arc<Outbox>, mut stream: BoxStream<'static, Bytes>) -> Option<()> {
+    async fn receive(
+        &self,
+        node: NodeId,
+        protocol: u32,
+        outbox: &Arc<Outbox>,
+        mut stream: BoxStream<'static, Bytes>,
+    ) -> Option<()> {
         let mut peer = None;
         loop {
             let frame = timeout(CLOSE_TIMEOUT, stream.next()).await.ok()??;
             let mut rest = &frame[..];
             while !rest.is_empty() {
                 match (wire::take_item(&mut rest)?, &peer) {
-                    (ToCoordinator::Join(join), None) => peer = Some(self.join(node, outbox, join)?),
+                    (ToCoordinator::Join(join), None) => peer = Some(self.join(node, protocol, outbox, join)?),
                     (ToCoordinator::Batch(batch), Some(peer)) => {
-                        self.batches.send(QueuedBatch::new(Arc::clone(peer), batch)?).await.ok()?;
+                        self.batches
+                            .send(QueuedBatch::new(Arc::clone(peer), batch, BatchMail::default())?)
+                            .await
+                            .ok()?;
+                    }
+                    (ToCoordinator::MailBatch(batch, mail), Some(peer)) => {
+                        self.batches.send(QueuedBatch::new(Arc::clone(peer), batch, mail)?).await.ok()?;
                     }
                     (item, Some(peer)) => self.handle(peer, item)?,
                     (_, None) => return None,
@@ -214,13 +326,19 @@ impl Coordinator {
         }
     }
 
-    fn join(&self, node: NodeId, outbox: &Arc<Outbox>, join: Join) -> Option<Arc<Peer>> {
+    fn join(&self, node: NodeId, protocol: u32, outbox: &Arc<Outbox>, join: Join) -> Option<Arc<Peer>> {
         let is_valid = join.types.len() <= TYPES_MAX
             && join.claims.len() <= join.types.len() * SHARDS
             && join.types.iter().all(|(name, _)| name.len() <= NAME_BYTES_MAX);
         is_valid.then_some(())?;
         let type_names = join.types.iter().map(|(name, _)| name.clone()).collect();
-        let peer = Arc::new(Peer { node, type_names, has_batch: AtomicBool::new(false), outbox: Arc::clone(outbox) });
+        let peer = Arc::new(Peer {
+            node,
+            type_names,
+            has_batch: AtomicBool::new(false),
+            knows_mail: protocol >= V12,
+            outbox: Arc::clone(outbox),
+        });
         let mut state = self.state.lock();
         if state.placement.count_types_with(&join) > TYPES_MAX {
             tracing::warn!(%node, "a node is refused: the cluster would have more than {TYPES_MAX} types of entities");
@@ -235,6 +353,8 @@ impl Coordinator {
             filter: former.map(|former| former.filter).unwrap_or_default(),
             filters_seen: 0,
             awaited_filters: None,
+            mail_state: MailState::default(),
+            loads: Vec::new(),
         };
         state.members.insert(node, member);
         state.placement.join(node, join);
@@ -261,7 +381,14 @@ impl Coordinator {
                 state.changed_filters.insert(peer.node);
             }
             ToCoordinator::FiltersSeen(version) => member.filters_seen = version,
-            ToCoordinator::Subscribe(_) | ToCoordinator::Join(_) | ToCoordinator::Batch(_) => return None,
+            ToCoordinator::Loads(loads) => {
+                member.loads = Some(loads).filter(|loads| loads.len() == peer.type_names.len())?;
+                return Some(());
+            }
+            ToCoordinator::Subscribe(_)
+            | ToCoordinator::Join(_)
+            | ToCoordinator::Batch(_)
+            | ToCoordinator::MailBatch(..) => return None,
         }
         self.wake.notify_one();
         Some(())
@@ -269,9 +396,12 @@ impl Coordinator {
 }
 
 impl State {
-    fn new(term: Term) -> State {
+    fn new(founded: Term, term: Term) -> State {
         State {
             placement: Placement::new(term.0),
+            versions: Versions::new(founded),
+            mail: PostOffice::new(term.0),
+            commits: 0,
             members: BTreeMap::new(),
             filters_version: 0,
             changed_filters: BTreeSet::new(),
@@ -292,9 +422,27 @@ impl State {
         });
     }
 
+    /// The session of the node that owns an entity.
+    fn owner_of(&self, entity: &EntityId) -> Option<&Peer> {
+        let (node, _) = self.placement.owner(&entity.type_name, shard_of(&entity.key))?;
+        Some(&self.members.get(&node)?.peer)
+    }
+
+    /// Tells the nodes whether the cluster takes posts, if that has changed.
+    fn publish_mail_state(&mut self) {
+        let state = self.mail.state();
+        for member in self.members.values_mut().filter(|member| member.peer.knows_mail && member.mail_state != state) {
+            member.mail_state = state;
+            member.peer.outbox.push(&FromCoordinator::MailState(state));
+        }
+    }
+
     /// Sends the changed routes and filters to all nodes, and everything to new ones.
     fn publish(&mut self) {
-        let (types, version) = (self.placement.rebalance(), self.placement.version());
+        self.publish_mail_state();
+        // A type whose version is not decided yet gets no owners.
+        let hosted = |name: &str| self.versions.types().get(name).map_or(u32::MAX, |versions| versions.hosted());
+        let (types, version) = (self.placement.rebalance(hosted), self.placement.version());
         let routes = (!types.is_empty()).then_some(FromCoordinator::Routes { version, types });
         let changed_filters = std::mem::take(&mut self.changed_filters);
         self.filters_version += u64::from(!changed_filters.is_empty());

@@ -21,16 +21,16 @@ const MOVES_MAX: usize = SHARDS / 10;
 pub(super) struct Placement {
     /// The last epoch that was assigned.
     version: Epoch,
-    hosts: BTreeMap<NodeId, HostInfo>,
+    pub(super) hosts: BTreeMap<NodeId, HostInfo>,
     types: BTreeMap<String, Vec<Option<Owner>>>,
     /// The types whose routes have changed since the last [`Placement::rebalance`].
     changed: BTreeSet<String>,
 }
 
-struct HostInfo {
-    types: Vec<(String, u32)>,
-    is_connected: bool,
-    is_leaving: bool,
+pub(super) struct HostInfo {
+    pub(super) types: Vec<(String, u32)>,
+    pub(super) is_connected: bool,
+    pub(super) is_leaving: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,6 +97,15 @@ impl Placement {
         }
     }
 
+    /// Takes a durable shard from its owner, whose commits are refused from now on.
+    pub(super) fn revoke(&mut self, type_name: &str, shard: u8) {
+        if let Some(owners) = self.types.get_mut(type_name)
+            && owners[usize::from(shard)].take_if(|owner| owner.version > 0).is_some()
+        {
+            self.changed.insert(type_name.to_owned());
+        }
+    }
+
     fn free(&mut self, node: NodeId, matches: impl Fn(&Owner) -> bool) {
         for (name, owners) in &mut self.types {
             let freed =
@@ -116,11 +125,12 @@ impl Placement {
         self.types.get(type_name)?[usize::from(shard)].map(|owner| (owner.node, owner.epoch))
     }
 
-    /// Assigns free shards, starts the next moves, and returns the routes that have changed.
-    pub(super) fn rebalance(&mut self) -> Vec<TypeRoutes> {
+    /// Assigns free shards, starts the next moves, and returns the routes that have changed. Only the nodes with the
+    /// `hosted` version of a type get its shards.
+    pub(super) fn rebalance(&mut self, hosted: impl Fn(&str) -> u32) -> Vec<TypeRoutes> {
         for (name, owners) in &mut self.types {
             let before = owners.clone();
-            rebalance_type(name, owners, &self.hosts, &mut self.version);
+            rebalance_type(name, hosted(name), owners, &self.hosts, &mut self.version);
             if *owners != before {
                 self.changed.insert(name.clone());
             }
@@ -138,9 +148,9 @@ impl Placement {
     }
 }
 
-/// Only the nodes with the latest version of a type get shards, since the others may not read its states.
 fn rebalance_type(
     name: &str,
+    version: u32,
     owners: &mut [Option<Owner>],
     hosts: &BTreeMap<NodeId, HostInfo>,
     last_epoch: &mut Epoch,
@@ -149,8 +159,7 @@ fn rebalance_type(
         let version = host.types.iter().find(|(other, _)| other == name).map(|(_, version)| *version);
         version.filter(|_| host.is_connected && !host.is_leaving)
     };
-    let latest = hosts.values().filter_map(version_on).max();
-    let eligible = hosts.iter().filter(|(_, host)| latest.is_some() && version_on(host) == latest);
+    let eligible = hosts.iter().filter(|(_, host)| version_on(host) == Some(version));
     let mut loads: BTreeMap<NodeId, usize> = eligible.map(|(node, _)| (*node, 0)).collect();
     for owner in owners.iter_mut().flatten().filter(|owner| !owner.is_draining) {
         match loads.get_mut(&owner.node) {
@@ -158,7 +167,6 @@ fn rebalance_type(
             None => owner.is_draining = hosts.get(&owner.node).is_some_and(|host| host.is_connected),
         }
     }
-    let Some(version) = latest else { return };
     for owner in owners.iter_mut().filter(|owner| owner.is_none()) {
         let Some((node, load)) = loads.iter_mut().min_by_key(|(_, load)| **load) else { return };
         *load += 1;
@@ -215,7 +223,8 @@ mod tests {
     fn settle(placement: &mut Placement) -> Vec<usize> {
         let mut rounds = Vec::new();
         loop {
-            placement.rebalance();
+            let lowest = placement.hosts.values().map(|host| host.types[0].1).min().unwrap();
+            placement.rebalance(|_| lowest);
             let draining = fences(placement, |owner| owner.is_draining);
             if draining.is_empty() {
                 return rounds;
@@ -238,17 +247,17 @@ mod tests {
         assert_eq!((settle(&mut placement), loads(&placement)), (vec![25, 25, 25, 10], [86, 85, 85]));
         placement.leave(node(1));
         assert_eq!((settle(&mut placement), loads(&placement)), (vec![86], [0, 128, 128]));
-        assert_eq!(placement.rebalance(), []);
+        assert_eq!(placement.rebalance(|_| 1), []);
     }
 
     #[test]
-    fn only_nodes_with_the_latest_version_own_shards() {
+    fn only_nodes_with_the_hosted_version_own_shards() {
         let mut placement = Placement::new(1);
         placement.join(node(1), join(1, Vec::new()));
         settle(&mut placement);
         placement.join(node(2), join(2, Vec::new()));
         settle(&mut placement);
-        assert_eq!(loads(&placement), [0, 256, 0]);
+        assert_eq!(loads(&placement), [256, 0, 0]);
     }
 
     #[test]

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use super::Coordinator;
-use crate::ids::shard_of;
 use crate::record::{DUE_PREFIX, due_bound, parse_due_key};
 use crate::wire::FromCoordinator;
 
@@ -37,9 +36,8 @@ pub(super) async fn run(coordinator: &Coordinator) {
         };
         let state = coordinator.state.lock();
         for entity in rows.iter().filter_map(|(key, _)| parse_due_key(key)) {
-            let owner = state.placement.owner(&entity.type_name, shard_of(&entity.key));
-            if let Some(member) = owner.and_then(|(node, _)| state.members.get(&node)) {
-                member.peer.outbox.push(&FromCoordinator::Wake { entity, now_ms });
+            if let Some(peer) = state.owner_of(&entity) {
+                peer.outbox.push(&FromCoordinator::Wake { entity, now_ms });
             }
         }
         if limit.is_none() && Instant::now() >= rescan_at {

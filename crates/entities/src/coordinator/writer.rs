@@ -4,26 +4,31 @@
 //! lease, answer. So a new owner's load sees every write of the former owner, and an entry of the scheduler waits for at
 //! most one entry of entities.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
+use starling_core::protocol::V11;
 use starling_quorum::{TableError, TableWrite};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{Coordinator, Peer};
+use super::admin::{AdminJob, BackupProgress};
+use super::post_office::read_inbox;
+use super::{Coordinator, Peer, State};
 use crate::environment::ConnectError;
 use crate::error::EntityError;
 use crate::host::{BATCH_BYTES, BATCH_OPERATIONS_MAX};
-use crate::ids::{KEY_BYTES_MAX, shard_of};
+use crate::ids::{KEY_BYTES_MAX, NAME_BYTES_MAX, shard_of};
 use crate::linger::Linger;
+use crate::mail::MailChange;
 use crate::record::{due_key, record_key};
-use crate::wire::{Batch, BatchDone, FromCoordinator};
+use crate::wire::{Batch, BatchDone, BatchMail, FromCoordinator, InboxPage};
 
-/// The size above which a batch is malformed. A host stops at [`BATCH_BYTES`], plus one record.
-const BATCH_BYTES_MAX: usize = 4 * BATCH_BYTES;
+/// The size above which a batch is malformed. A host stops at [`BATCH_BYTES`], plus one record and its mail.
+const BATCH_BYTES_MAX: usize = 8 * BATCH_BYTES;
 /// The largest number of batches of a round, which bounds the memory for their loads.
 const ROUND_BATCHES_MAX: usize = 64;
 /// The size of the records that are loaded for one batch.
@@ -36,27 +41,51 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct QueuedBatch {
     peer: Arc<Peer>,
     batch: Batch,
+    mail: BatchMail,
 }
 
 impl QueuedBatch {
     /// `None` if the batch is malformed.
-    pub(super) fn new(peer: Arc<Peer>, batch: Batch) -> Option<QueuedBatch> {
+    pub(super) fn new(peer: Arc<Peer>, batch: Batch, mail: BatchMail) -> Option<QueuedBatch> {
+        let is_valid_change = |(write, change): &(u32, MailChange)| {
+            let entity = match change {
+                MailChange::Post(entity, _) => Some(entity),
+                MailChange::SetAside(letter) => Some(&letter.entity),
+                MailChange::Consume(_) => None,
+            };
+            (*write as usize) < batch.writes.len()
+                && entity
+                    .is_none_or(|entity| entity.type_name.len() <= NAME_BYTES_MAX && entity.key.len() <= KEY_BYTES_MAX)
+        };
         let is_in_shard = |fence: u32, key: &str| {
             key.len() <= KEY_BYTES_MAX
                 && batch.fences.get(fence as usize).is_some_and(|fence| fence.shard == shard_of(key))
         };
-        let is_valid = batch.fences.len().max(batch.loads.len()).max(batch.writes.len()) <= BATCH_OPERATIONS_MAX
+        let is_valid = batch.fences.len().max(batch.loads.len()).max(batch.writes.len()).max(mail.reads.len())
+            <= BATCH_OPERATIONS_MAX
             && batch.fences.iter().all(|fence| (fence.type_index as usize) < peer.type_names.len())
             && batch.loads.iter().all(|(fence, key)| is_in_shard(*fence, key))
             && batch.writes.iter().all(|write| is_in_shard(write.fence, &write.key))
+            && mail.reads.iter().all(|(fence, key, _)| is_in_shard(*fence, key))
+            && mail.changes.iter().all(is_valid_change)
             && !peer.has_batch.swap(true, Ordering::SeqCst);
-        is_valid.then_some(QueuedBatch { peer, batch }).filter(|queued| queued.bytes() <= BATCH_BYTES_MAX)
+        is_valid.then_some(QueuedBatch { peer, batch, mail }).filter(|queued| queued.bytes() <= BATCH_BYTES_MAX)
     }
 
     /// Its share of a round.
     fn bytes(&self) -> usize {
         let writes = self.batch.writes.iter().map(|write| write.bytes(self.type_name(write.fence)));
-        writes.sum::<usize>() + BATCH_BYTES / ROUND_BATCHES_MAX
+        let mail = self.mail.changes.iter().map(|(write, change)| {
+            let (type_name, key) = self.writer_of(*write);
+            change.bytes(type_name.len() + key.len())
+        });
+        writes.chain(mail).sum::<usize>() + BATCH_BYTES / ROUND_BATCHES_MAX
+    }
+
+    /// The type and the key of a write.
+    fn writer_of(&self, write: u32) -> (&str, &str) {
+        let write = &self.batch.writes[write as usize];
+        (self.type_name(write.fence), &write.key)
     }
 
     fn type_name(&self, fence: u32) -> &str {
@@ -81,6 +110,28 @@ impl QueuedBatch {
         }
     }
 
+    fn add_mail(&self, is_current: &[bool], state: &mut State, rows: &mut Vec<TableWrite>) {
+        for (write, change) in &self.mail.changes {
+            if is_current[self.batch.writes[*write as usize].fence as usize] {
+                rows.push(state.mail.write(self.writer_of(*write), change, state.placement.version()));
+            }
+        }
+    }
+
+    /// The pages of the first reads.
+    async fn read_inboxes(&self, coordinator: &Coordinator) -> Vec<InboxPage> {
+        let (mut pages, mut bytes) = (Vec::new(), 0);
+        for (fence, key, after) in &self.mail.reads {
+            let page = read_inbox(&coordinator.quorum, self.type_name(*fence), key, *after).await;
+            bytes += page.posts.iter().map(|(_, post)| post.content.bytes()).sum::<usize>();
+            pages.push(page);
+            if bytes >= LOADED_BYTES {
+                break;
+            }
+        }
+        pages
+    }
+
     async fn load(&self, coordinator: &Coordinator) -> Result<Vec<Option<Bytes>>, EntityError> {
         if self.batch.loads.is_empty() {
             return Ok(Vec::new());
@@ -90,30 +141,40 @@ impl QueuedBatch {
     }
 }
 
+/// The only writer of the table.
+pub(super) struct Writer<'a> {
+    pub(super) coordinator: &'a Coordinator,
+    /// The backups in progress.
+    pub(super) backups: Vec<Weak<Mutex<BackupProgress>>>,
+    linger: Linger,
+}
+
 /// Returns when this node no longer leads.
-pub(super) async fn run(coordinator: &Coordinator, mut queue: mpsc::Receiver<QueuedBatch>) -> Option<()> {
-    let mut linger = Linger::default();
+pub(super) async fn run(
+    coordinator: &Coordinator,
+    mut queue: mpsc::Receiver<QueuedBatch>,
+    mut admin_jobs: mpsc::Receiver<AdminJob>,
+) -> Option<()> {
+    let mut writer = Writer { coordinator, backups: Vec::new(), linger: Linger::default() };
     loop {
-        let batches = next_round(&mut queue, &linger).await?;
-        let started = Instant::now();
-        let answers = match create_table(coordinator).await? {
-            Ok(()) => run_round(coordinator, &batches).await?,
-            // A host writes only what it has loaded, so it has nothing else.
-            Err(reason) => Vec::from_iter(batches.iter().map(|queued| BatchDone {
-                is_current: vec![queued.batch.writes.is_empty(); queued.batch.fences.len()],
-                loaded: Err(EntityError::Unsupported(reason.clone())),
-            })),
-        };
-        linger.record(batches.iter().map(|queued| queued.batch.writes.len()).sum(), started.elapsed());
-        for (queued, done) in batches.iter().zip(answers) {
-            queued.peer.has_batch.store(false, Ordering::SeqCst);
-            queued.peer.outbox.push(&FromCoordinator::BatchDone(done));
+        tokio::select! {
+            biased;
+            first = queue.recv() => {
+                let batches = fill_round(first?, &mut queue, &writer.linger).await;
+                writer.run_round(&batches).await?;
+                // Rounds and jobs take turns.
+                if let Ok(job) = admin_jobs.try_recv() {
+                    writer.run_admin_job(job).await?;
+                }
+            }
+            job = admin_jobs.recv() => writer.run_admin_job(job?).await?,
+            () = coordinator.metadata_changed.notified() => writer.commit(Vec::new()).await?,
         }
     }
 }
 
-async fn next_round(queue: &mut mpsc::Receiver<QueuedBatch>, linger: &Linger) -> Option<Vec<QueuedBatch>> {
-    let mut next = Some(queue.recv().await?);
+async fn fill_round(first: QueuedBatch, queue: &mut mpsc::Receiver<QueuedBatch>, linger: &Linger) -> Vec<QueuedBatch> {
+    let mut next = Some(first);
     let (mut batches, mut bytes, mut writes, deadline) = (Vec::new(), 0, 0, linger.deadline());
     while let Some(queued) = next.take() {
         (bytes, writes) = (bytes + queued.bytes(), writes + queued.batch.writes.len());
@@ -124,35 +185,90 @@ async fn next_round(queue: &mut mpsc::Receiver<QueuedBatch>, linger: &Linger) ->
             false => timeout_at(deadline, queue.recv()).await.ok().flatten(),
         };
     }
-    Some(batches)
+    batches
 }
 
-async fn run_round(coordinator: &Coordinator, batches: &[QueuedBatch]) -> Option<Vec<BatchDone>> {
-    let checks: Vec<Vec<bool>> = batches.iter().map(|queued| queued.check_fences(coordinator)).collect();
-    let mut rows = Vec::new();
-    batches.iter().zip(&checks).for_each(|(queued, is_current)| queued.add_writes(is_current, &mut rows));
-    if !rows.is_empty() {
-        coordinator.quorum.write_table(coordinator.raft_term, rows).await.ok()?;
+impl Writer<'_> {
+    async fn run_round(&mut self, batches: &[QueuedBatch]) -> Option<()> {
+        let started = Instant::now();
+        let answers = match create_table(self.coordinator).await? {
+            Ok(()) => self.write_and_read(batches).await?,
+            // A host writes only what it has loaded, so it has nothing else.
+            Err(reason) => Vec::from_iter(batches.iter().map(|queued| {
+                let is_current = vec![queued.batch.writes.is_empty(); queued.batch.fences.len()];
+                (BatchDone { is_current, loaded: Err(EntityError::Unsupported(reason.clone())) }, Vec::new())
+            })),
+        };
+        self.linger.record(batches.iter().map(|queued| queued.batch.writes.len()).sum(), started.elapsed());
+        for (queued, (done, pages)) in batches.iter().zip(answers) {
+            queued.peer.has_batch.store(false, Ordering::SeqCst);
+            queued.peer.outbox.push(&match pages.is_empty() {
+                true => FromCoordinator::BatchDone(done),
+                false => FromCoordinator::MailBatchDone(done, pages),
+            });
+        }
+        Some(())
     }
-    let mut answers = Vec::new();
-    for (queued, is_current) in batches.iter().zip(checks) {
-        answers.push(BatchDone { is_current, loaded: queued.load(coordinator).await });
+
+    async fn write_and_read(&mut self, batches: &[QueuedBatch]) -> Option<Vec<(BatchDone, Vec<InboxPage>)>> {
+        let coordinator = self.coordinator;
+        let checks: Vec<Vec<bool>> = batches.iter().map(|queued| queued.check_fences(coordinator)).collect();
+        let mut rows = Vec::new();
+        for (queued, is_current) in batches.iter().zip(&checks) {
+            queued.add_writes(is_current, &mut rows);
+            queued.add_mail(is_current, &mut coordinator.state.lock(), &mut rows);
+        }
+        self.commit(rows).await?;
+        let mut answers = Vec::new();
+        for (queued, is_current) in batches.iter().zip(checks) {
+            let done = BatchDone { is_current, loaded: queued.load(coordinator).await };
+            answers.push((done, queued.read_inboxes(coordinator).await));
+        }
+        self.wait_for_lease().await;
+        Some(answers)
     }
-    // A later leader may have other owners and other states.
-    while !coordinator.has_leader_lease() {
-        sleep(LEASE_POLL_INTERVAL).await;
+
+    /// Commits rows as one entry, together with the versions and counts that have changed. Those wait in memory while
+    /// the cluster has no table, and so no other rows.
+    pub(super) async fn commit(&mut self, mut rows: Vec<TableWrite>) -> Option<()> {
+        let Coordinator { quorum, state, raft_term, .. } = self.coordinator;
+        if quorum.ledger().has_table() {
+            let state = &mut *state.lock();
+            rows.extend(state.versions.take_writes().into_iter().chain(state.mail.take_write()));
+            state.publish_mail_state();
+        }
+        if rows.is_empty() {
+            return Some(());
+        }
+        self.backups.retain(|backup| backup.upgrade().map(|backup| backup.lock().record(&rows)).is_some());
+        quorum.write_table(*raft_term, rows).await.ok()?;
+        let mut state = state.lock();
+        state.commits += 1;
+        let receivers = state.mail.take_receivers();
+        state.wake_receivers(receivers);
+        Some(())
     }
-    Some(answers)
+
+    /// Confirms what was read: a later leader may have other owners and other states.
+    pub(super) async fn wait_for_lease(&self) {
+        while !self.coordinator.has_leader_lease() {
+            sleep(LEASE_POLL_INTERVAL).await;
+        }
+    }
 }
 
 /// Creates the table on first use, or returns the reason why the cluster cannot have one.
 async fn create_table(coordinator: &Coordinator) -> Option<Result<(), String>> {
     while !coordinator.quorum.ledger().has_table() {
-        let problem = match coordinator.node.environment.check_protocol().await {
+        let problem = match coordinator.node.environment.check_protocol(V11, Vec::new()).await {
             Err(ConnectError::Unsupported(reason)) => return Some(Err(reason)),
             Err(ConnectError::Unavailable(reason)) => reason,
             Ok(()) => match coordinator.quorum.create_table(coordinator.raft_term).await {
-                Ok(()) => break,
+                // The first handlers may post.
+                Ok(()) => {
+                    coordinator.check_upgrade().await;
+                    break;
+                }
                 Err(TableError::NoStorage(node)) => {
                     return Some(Err(format!(
                         "node {node} may vote, and cannot store durable entities: give it a data directory and build it \

@@ -1,34 +1,37 @@
 //! Runs one entity: loads it, calls its handlers, and records their changes.
 //!
-//! A durable entity does not wait for a commit. It queues the answer behind the change, and handles the next message.
+//! A durable entity does not wait for a commit, unless its handler asks for that.
+//! It queues the answer behind the change, and handles the next message.
 //! If a commit fails, the whole shard is dropped, and with it everything that depends on the change.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::timeout;
 use tracing::Instrument;
 
-use super::committer::{Answer, PendingRecord};
+use super::committer::{PendingRecord, Waiter};
+use super::run::{Cause, Change, Run};
 use super::{IncomingCall, Ownership, Work};
 use crate::context::Invocation;
 use crate::entity::StoredState;
 use crate::error::EntityError;
 use crate::ids::MessageId;
+use crate::mail::{Content, MAIL_BYTES_MAX, MailChange, Post};
 use crate::node::{Entities, EntityNode};
 use crate::receipts::Outcome;
 use crate::record::{Record, Reminder};
-use crate::registry::{EntityType, HandlerFn, Instance, Persistence};
+use crate::registry::{EntityType, HandlerFn, Instance};
 use crate::router::cycles::CURRENT_ENTITY;
+use crate::suspicions::LOAD_PAUSE_MINUTES;
 
-/// The largest size of an encoded state.
-const STATE_BYTES_MAX: usize = 1024 * 1024;
-/// The time until a failed reminder is repeated.
-const REMINDER_RETRY_MS: u64 = 10_000;
+/// The uncertainty of the leader's time at which a shard was assigned.
+const ASSIGNMENT_SLACK_MS: u64 = 1_000;
 /// The longest message of a panic that is sent to the caller, in characters.
 const PANIC_CHARS_MAX: usize = 1_000;
 
@@ -40,6 +43,10 @@ pub(super) struct Activation {
     encoded: Bytes,
     /// The committer has a clone for each uncommitted operation. That of a volatile entity has only receipts.
     record: Arc<Mutex<PendingRecord>>,
+    /// The last post that was handled. Its row stays in the inbox until that is committed.
+    last_post: Option<MessageId>,
+    /// True if the next post has been reported as undeliverable.
+    is_inbox_blocked: bool,
 }
 
 impl Activation {
@@ -50,23 +57,6 @@ impl Activation {
 
     pub(super) fn bytes(&self) -> usize {
         self.encoded.len() + self.record.lock().record.receipts.bytes()
-    }
-}
-
-/// A handler's changes to the record.
-struct Change {
-    /// The new value of [`Record::state`], if it has changed.
-    state: Option<Option<(u32, Bytes)>>,
-    reminders: Vec<Reminder>,
-}
-
-impl Change {
-    fn apply(self, pending: &mut PendingRecord) {
-        pending.is_dirty |= self.state.is_some() || self.reminders != pending.record.reminders;
-        pending.record.reminders = self.reminders;
-        if let Some(state) = self.state {
-            pending.record.state = state;
-        }
     }
 }
 
@@ -96,7 +86,13 @@ impl Runner {
             match Box::pin(self.load()).await? {
                 Ok(record) => {
                     let record = Arc::new(Mutex::new(PendingRecord::new(record)));
-                    activation = Some(Box::new(Activation { instance: None, encoded: Bytes::new(), record }));
+                    activation = Some(Box::new(Activation {
+                        instance: None,
+                        encoded: Bytes::new(),
+                        record,
+                        last_post: None,
+                        is_inbox_blocked: false,
+                    }));
                 }
                 Err(error) => return self.reject_all(&error),
             }
@@ -107,6 +103,7 @@ impl Runner {
             match work {
                 Work::Call(call) => self.handle_call(activation.as_mut()?, call).await,
                 Work::Reminders { now_ms } => Box::pin(self.handle_reminders(activation.as_mut()?, now_ms)).await,
+                Work::Mail => Box::pin(self.handle_mail(activation.as_mut()?)).await?,
             }
             tokio::task::coop::consume_budget().await;
         }
@@ -139,122 +136,180 @@ impl Runner {
         None
     }
 
-    async fn handle_call(&self, activation: &mut Activation, call: IncomingCall) {
+    async fn handle_call(&self, activation: &mut Activation, incoming: IncomingCall) {
+        let IncomingCall { call, is_resent, handler, _permit } = incoming;
         let earlier_outcome = activation.record.lock().record.receipts.find(call.id);
-        let outcome = match earlier_outcome {
-            Some(outcome) => outcome,
-            None => {
-                let reminders = activation.record.lock().record.reminders.clone();
-                let handled = self.invoke(activation, call.handler, &call.payload, Some(call.id), reminders).await;
-                let now_ms = self.node.environment.now_ms();
-                let deadline_ms = now_ms + call.deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
-                // The change and its receipt must be committed together.
-                let mut pending = activation.record.lock();
-                let outcome = handled.map_err(Box::new).and_then(|(outcome, change)| {
-                    change.apply(&mut pending);
-                    outcome
-                });
-                pending.record.receipts.expire(now_ms);
-                pending.record.receipts.insert(call.id, call.first_unanswered, deadline_ms, outcome.clone());
-                outcome
+        let run = self.new_run(activation, Cause::Call(call));
+        match earlier_outcome {
+            Some(outcome) => {
+                activation.record.lock().is_dirty |= is_resent;
+                run.answer(outcome).await;
             }
-        };
-        if call.is_resent {
-            activation.record.lock().is_dirty = true;
-        }
-        let (node, sequence) = (&self.node, call.id.sequence);
-        if self.definition.is_durable() {
-            let answer = Answer { reply_to: call.reply_to, sequence, outcome };
-            return node.host.committer.commit(&self.ownership, &self.key, &activation.record, Some(answer)).await;
-        }
-        if !node.session.has_lease() {
-            Box::pin(node.session.wait_for_lease()).await;
-        }
-        if !self.ownership.is_over() {
-            call.reply_to.answer(node, self.ownership.request_id(&self.key, sequence), outcome);
+            None => drop(self.execute(activation, &run, handler, is_resent).await),
         }
     }
 
     /// Handles the reminders that are due at the leader's time `now_ms`, earliest first.
     async fn handle_reminders(&self, activation: &mut Activation, now_ms: u64) {
         let Some(persistence) = &self.definition.persistence else { return };
+        let assigned_ms = now_ms.saturating_sub(self.ownership.since.elapsed().as_millis() as u64);
         let mut due = activation.record.lock().record.reminders.clone();
         due.retain(|reminder| reminder.due_ms <= now_ms);
         due.sort_by_key(|reminder| reminder.due_ms);
         for reminder in due {
-            let current = activation.record.lock().record.reminders.clone();
             // An earlier handler may have cancelled or replaced it.
-            let Some(index) = current.iter().position(|other| *other == reminder) else { continue };
-            let rescheduled = |due_ms: Option<u64>| {
-                let mut reminders = current.clone();
-                match due_ms {
-                    Some(due_ms) => reminders[index].due_ms = due_ms,
-                    None => drop(reminders.remove(index)),
-                }
-                reminders
-            };
-            let next_ms = reminder
-                .period_ms
-                .map(|period| now_ms.saturating_add(period.get() - (now_ms - reminder.due_ms) % period));
-            let handled =
-                self.invoke(activation, persistence.remind, reminder.name.as_bytes(), None, rescheduled(next_ms)).await;
-            let change = handled.map(|(_, change)| change).unwrap_or_else(|error| {
-                tracing::warn!(entity = self.definition.name, key = ?self.key, reminder = ?reminder.name, %error, "a reminder has failed");
-                Change { state: None, reminders: rescheduled(Some(now_ms + REMINDER_RETRY_MS)) }
-            });
-            change.apply(&mut activation.record.lock());
-            self.node.host.committer.commit(&self.ownership, &self.key, &activation.record, None).await;
+            if activation.record.lock().record.reminders.contains(&reminder) {
+                let may_be_retry = reminder.due_ms < assigned_ms + ASSIGNMENT_SLACK_MS;
+                let run = self.new_run(activation, Cause::Reminder { reminder, now_ms });
+                // Only a post can fail.
+                self.execute(activation, &run, persistence.remind, may_be_retry).await.ok();
+            }
         }
         let is_purged = activation.record.lock().purge(self.node.environment.now_ms());
         if is_purged {
-            self.node.host.committer.commit(&self.ownership, &self.key, &activation.record, None).await;
+            self.node.host.committer.commit(&self.ownership, &self.key, &activation.record, Waiter::Nobody).await;
         }
     }
 
-    /// Runs a handler. After an error, the entity is as it was before.
+    /// Handles a page of the inbox. `None` if the shard has moved meanwhile.
+    async fn handle_mail(&self, activation: &mut Activation) -> Option<()> {
+        let (host, after) = (&self.node.host, activation.last_post);
+        let page = host.committer.read_inbox(&self.ownership, &self.key, after.unwrap_or_default()).await?;
+        for (id, Post { content, stored_in }) in page.posts {
+            // Each crash leaves fewer posts before the one that has caused it, so that gets into a first page.
+            let may_be_retry =
+                after.is_none() && stored_in < self.ownership.fence.epoch && !activation.is_inbox_blocked;
+            if host.with_shard(&self.ownership, |shard| shard.is_draining)? {
+                return Some(());
+            }
+            if let Err(error) = self.handle_post(activation, id, content, may_be_retry).await {
+                if !std::mem::replace(&mut activation.is_inbox_blocked, true) {
+                    let entity = self.node.entity_id(self.ownership.type_index(), Arc::clone(&self.key));
+                    tracing::warn!(%entity, %error, "posts wait until their entity can be loaded");
+                }
+                return Some(());
+            }
+            (activation.last_post, activation.is_inbox_blocked) = (Some(id), false);
+        }
+        host.with_shard(&self.ownership, |shard| {
+            shard.running_mailbox(&self.key).map(|mailbox| mailbox.has_mail |= page.has_more)
+        })?
+    }
+
+    /// Fails if the post stays in the inbox.
+    async fn handle_post(
+        &self,
+        activation: &mut Activation,
+        id: MessageId,
+        content: Content,
+        may_be_retry: bool,
+    ) -> Result<(), EntityError> {
+        if let Content::Message { name, payload } = content {
+            let handler = self.definition.handler(&name);
+            let run = self.new_run(activation, Cause::Post { id, name, payload });
+            return match handler {
+                Ok(handler) => self.execute(activation, &run, handler.run, may_be_retry).await,
+                Err(error) => run.finish(Err(error), false).await,
+            };
+        }
+        {
+            let mut pending = activation.record.lock();
+            // An operator has retried a reminder. One that the entity has set since then takes precedence.
+            if let Content::Reminder { name, period_ms } = content
+                && pending.record.reminders.iter().all(|reminder| reminder.name != name)
+            {
+                pending.record.reminders.push(Reminder { name, due_ms: self.node.environment.now_ms(), period_ms });
+            }
+            pending.add_mail(MailChange::Consume(id), self.definition.name, &self.key);
+        }
+        self.node.host.committer.commit(&self.ownership, &self.key, &activation.record, Waiter::Nobody).await;
+        Ok(())
+    }
+
+    fn new_run(&self, activation: &Activation, cause: Cause) -> Arc<Run> {
+        Arc::new(Run {
+            node: Arc::clone(&self.node),
+            ownership: Arc::clone(&self.ownership),
+            key: Arc::clone(&self.key),
+            record: Arc::clone(&activation.record),
+            cause,
+            has_committed: AtomicBool::new(false),
+            is_loading: AtomicBool::new(false),
+        })
+    }
+
+    /// Runs a handler and [finishes](Run::finish) its run.
+    async fn execute(
+        &self,
+        activation: &mut Activation,
+        run: &Arc<Run>,
+        handler: HandlerFn,
+        may_be_retry: bool,
+    ) -> Result<(), EntityError> {
+        if activation.record.lock().mail_bytes > MAIL_BYTES_MAX {
+            Box::pin(run.wait_for_commit()).await;
+        }
+        let is_last = may_be_retry && run.is_last_attempt();
+        let turn = if is_last { Box::pin(self.node.host.runs.wait_for_turn()).await } else { None };
+        let marked = if may_be_retry { Box::pin(run.mark_attempt()).await } else { Ok(()) };
+        let handled = match marked {
+            Ok(()) => self.node.host.runs.track(run, self.invoke(activation, run, handler)).await,
+            Err(error) => Err(error),
+        };
+        let finished = run.finish(handled, may_be_retry).await;
+        if turn.is_some() {
+            Box::pin(run.wait_for_commit()).await;
+        }
+        finished
+    }
+
+    /// Runs a handler. After an error, the entity is as its record says.
     async fn invoke(
         &self,
         activation: &mut Activation,
+        run: &Arc<Run>,
         handler: HandlerFn,
-        payload: &[u8],
-        message: Option<MessageId>,
-        reminders: Vec<Reminder>,
     ) -> Result<(Outcome, Change), EntityError> {
         let mut instance = match activation.instance.take() {
             Some(instance) => instance,
-            None => catch_unwind(AssertUnwindSafe(|| self.restore(activation)))
-                .unwrap_or_else(|panic| Err(format!("a panic: {}", describe_panic(&*panic))))
-                .map_err(|why| self.load_error(&why))?,
+            None => {
+                run.is_loading.store(true, Ordering::Relaxed);
+                let restored = catch_unwind(AssertUnwindSafe(|| self.restore(activation)));
+                run.is_loading.store(false, Ordering::Relaxed);
+                let restored = restored.unwrap_or_else(|panic| Err(format!("a panic: {}", describe_panic(&*panic))));
+                restored.map_err(|why| self.load_error(&why))?
+            }
         };
         let invocation = Invocation {
             entities: Entities { node: Arc::clone(&self.node) },
-            key: Arc::clone(&self.key),
-            epoch: self.ownership.fence.epoch,
-            message,
-            reminders,
+            run: Arc::clone(run),
+            encoded: activation.encoded.clone(),
+            reminders: run.reminders_in(&activation.record.lock()),
+            posts: Vec::new(),
+            post_bytes: 0,
             is_deleted: false,
         };
         // The instance is dropped in here after a failure, since its destructor may panic too.
         let handle = async move {
-            let (outcome, invocation) = match handler(&mut instance, payload, invocation).await {
+            let running = handler(&mut instance, run.cause.payload(), invocation);
+            let handled = match self.definition.handler_timeout {
+                Some(limit) => {
+                    Box::pin(timeout(limit, running)).await.map_err(|_| EntityError::TimedOut { timeout: limit })?
+                }
+                None => running.await,
+            };
+            let (outcome, mut invocation) = match handled {
                 Ok(handled) => handled,
                 Err(error) => {
                     activation.instance = Some(instance);
                     return Err(error);
                 }
             };
-            if invocation.is_deleted {
-                return Ok((outcome, Change { state: Some(None), reminders: Vec::new() }));
-            }
-            let mut state = None;
-            if let Some(persistence) = &self.definition.persistence
-                && let Some(encoded) = encode_change(persistence, &mut instance, &activation.encoded)?
-            {
-                activation.encoded = encoded.clone();
-                state = Some(Some((persistence.version, encoded)));
-            }
-            activation.instance = Some(instance);
-            Ok((outcome, Change { state, reminders: invocation.reminders }))
+            let change =
+                invocation.take_change(run.persistence(), |persistence| (persistence.encode)(&mut instance))?;
+            (activation.encoded, activation.instance) =
+                (invocation.encoded, (!invocation.is_deleted).then_some(instance));
+            Ok((outcome, change))
         };
         let span = tracing::debug_span!("entity", name = self.definition.name, key = &*self.key);
         let handled = AssertUnwindSafe(handle).catch_unwind().instrument(span).await;
@@ -264,6 +319,12 @@ impl Runner {
     /// Creates the instance from the record. A migrated state is committed with the next answer.
     fn restore(&self, activation: &mut Activation) -> Result<Instance, String> {
         let Some(persistence) = &self.definition.persistence else { return Ok((self.definition.create)()) };
+        let now_ms = self.node.environment.now_ms();
+        if activation.record.lock().record.suspicions.is_loading_paused(persistence.version, now_ms) {
+            return Err(format!(
+                "loading it has crashed a process, and is tried again within {LOAD_PAUSE_MINUTES} minutes"
+            ));
+        }
         let stored = activation.record.lock().record.state.clone();
         let mut instance = match &stored {
             Some((version, bytes)) => (persistence.decode)(StoredState { version: *version, bytes })?,
@@ -272,7 +333,8 @@ impl Runner {
         let is_migrated = stored.as_ref().is_some_and(|(version, _)| *version != persistence.version);
         activation.encoded = match is_migrated {
             true => {
-                encode_change(persistence, &mut instance, &[]).map_err(|error| error.to_string())?.unwrap_or_default()
+                let checked = persistence.check_change((persistence.encode)(&mut instance), &[]);
+                checked.map_err(|error| error.to_string())?.unwrap_or_default()
             }
             false => (persistence.encode)(&mut instance)?,
         };
@@ -288,24 +350,6 @@ impl Runner {
         }
         Ok(instance)
     }
-}
-
-/// The encoding of an instance if it differs from `previous`. Fails unless it can be stored and loaded again.
-fn encode_change(
-    persistence: &Persistence,
-    instance: &mut Instance,
-    previous: &[u8],
-) -> Result<Option<Bytes>, EntityError> {
-    let encoded = (persistence.encode)(instance).map_err(EntityError::StateEncoding)?;
-    if encoded == previous {
-        return Ok(None);
-    }
-    if encoded.len() > STATE_BYTES_MAX {
-        return Err(EntityError::StateTooLarge { bytes: encoded.len() as u64, max: STATE_BYTES_MAX as u64 });
-    }
-    (persistence.decode)(StoredState { version: persistence.version, bytes: &encoded })
-        .map_err(EntityError::StateEncoding)?;
-    Ok(Some(encoded))
 }
 
 fn describe_panic(panic: &(dyn Any + Send)) -> String {

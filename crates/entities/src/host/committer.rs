@@ -11,13 +11,15 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Ownership, ReplyTo};
 use crate::error::EntityError;
+use crate::ids::MessageId;
 use crate::linger::Linger;
+use crate::mail::MailChange;
 use crate::node::EntityNode;
 use crate::outbox::Outbox;
 use crate::receipts::Outcome;
 use crate::record::Record;
 use crate::router::CALL_OVERHEAD_BYTES;
-use crate::wire::{Batch, BatchDone, ToCoordinator, Write};
+use crate::wire::{Batch, BatchDone, BatchMail, InboxPage, ToCoordinator, Write};
 
 /// The size of the writes, and the number of operations, at which a batch is full.
 pub(crate) const BATCH_BYTES: usize = 1024 * 1024;
@@ -42,6 +44,9 @@ pub(super) struct PendingRecord {
     writes: u64,
     /// The entity's time in the index of due times, as of the last batch.
     indexed_due_ms: Option<u64>,
+    /// The mail that is in no batch yet, and its size.
+    mail: Vec<MailChange>,
+    pub(super) mail_bytes: usize,
 }
 
 /// The outcome of a call.
@@ -49,6 +54,13 @@ pub(super) struct Answer {
     pub(super) reply_to: ReplyTo,
     pub(super) sequence: u64,
     pub(super) outcome: Outcome,
+}
+
+/// Who waits for a commit.
+pub(super) enum Waiter {
+    Nobody,
+    Caller(Answer),
+    Task(oneshot::Sender<()>),
 }
 
 type Loaded = Result<Option<Bytes>, EntityError>;
@@ -61,23 +73,40 @@ struct Operation {
 
 enum OperationKind {
     Load(oneshot::Sender<Loaded>),
+    /// Reads the posts after this id.
+    ReadInbox(MessageId, oneshot::Sender<InboxPage>),
     Commit {
         record: Arc<Mutex<PendingRecord>>,
         /// The number of writes of the record that must precede the answer.
         writes: u64,
-        answer: Option<Answer>,
+        waiter: Waiter,
         _permit: OwnedSemaphorePermit,
     },
 }
 
 impl PendingRecord {
     pub(super) fn new(record: Record) -> PendingRecord {
-        PendingRecord { indexed_due_ms: record.due_ms(), is_dirty: false, writes: 0, record }
+        PendingRecord {
+            indexed_due_ms: record.due_ms(),
+            is_dirty: false,
+            writes: 0,
+            mail: Vec::new(),
+            mail_bytes: 0,
+            record,
+        }
+    }
+
+    /// Adds mail of the entity with this type and key to the next write.
+    pub(super) fn add_mail(&mut self, change: MailChange, type_name: &str, key: &str) {
+        self.mail_bytes += change.bytes(type_name.len() + key.len());
+        self.mail.push(change);
+        self.is_dirty = true;
     }
 
     /// Drops expired receipts, and returns whether the record must be written for that.
     pub(super) fn purge(&mut self, now_ms: u64) -> bool {
         self.record.receipts.expire(now_ms);
+        self.record.suspicions.expire(now_ms);
         self.is_dirty |= self.indexed_due_ms.is_some() && self.indexed_due_ms != self.record.due_ms();
         self.is_dirty
     }
@@ -109,26 +138,51 @@ impl Committer {
         loaded.await.ok()
     }
 
-    /// Queues an answer until the record is committed, or, if that has not changed, until the ownership is confirmed.
+    /// The first posts of an entity after an id. `None` if the ownership has ended.
+    pub(super) async fn read_inbox(
+        &self,
+        ownership: &Arc<Ownership>,
+        key: &Arc<str>,
+        after: MessageId,
+    ) -> Option<InboxPage> {
+        let (reply, page) = oneshot::channel();
+        self.push(ownership, key, OperationKind::ReadInbox(after, reply));
+        page.await.ok()
+    }
+
+    /// Commits the record and waits for that. Returns false if the ownership has ended.
+    pub(super) async fn commit_and_wait(
+        &self,
+        ownership: &Arc<Ownership>,
+        key: &Arc<str>,
+        record: &Arc<Mutex<PendingRecord>>,
+    ) -> bool {
+        let (done, committed) = oneshot::channel();
+        self.commit(ownership, key, record, Waiter::Task(done)).await;
+        committed.await.is_ok()
+    }
+
+    /// Queues a waiter until the record is committed, or, if that has not changed, until the ownership is confirmed.
     pub(super) async fn commit(
         &self,
         ownership: &Arc<Ownership>,
         key: &Arc<str>,
         record: &Arc<Mutex<PendingRecord>>,
-        answer: Option<Answer>,
+        waiter: Waiter,
     ) {
-        let answer_bytes = answer.as_ref().and_then(|answer| answer.outcome.as_ref().ok()).map_or(0, Bytes::len);
+        let answer_bytes =
+            if let Waiter::Caller(Answer { outcome: Ok(answer), .. }) = &waiter { answer.len() } else { 0 };
         let (state_bytes, writes) = {
             let pending = record.lock();
             let state_bytes = pending.record.state.as_ref().map_or(0, |(_, state)| state.len());
-            (state_bytes, pending.writes + u64::from(pending.is_dirty))
+            (state_bytes + pending.mail_bytes, pending.writes + u64::from(pending.is_dirty))
         };
         let bytes = (CALL_OVERHEAD_BYTES + answer_bytes + state_bytes) as u32;
         if let Ok(permit) = Arc::clone(&self.capacity).acquire_many_owned(bytes).await {
             self.push(
                 ownership,
                 key,
-                OperationKind::Commit { record: Arc::clone(record), writes, answer, _permit: permit },
+                OperationKind::Commit { record: Arc::clone(record), writes, waiter, _permit: permit },
             );
         }
     }
@@ -148,21 +202,22 @@ impl Committer {
         &self,
         node: &EntityNode,
         outbox: &Outbox,
-        mut done: mpsc::Receiver<BatchDone>,
+        mut done: mpsc::Receiver<(BatchDone, Vec<InboxPage>)>,
     ) -> Option<()> {
         let mut linger = Linger::default();
         loop {
             self.wait_for_queue(|length| length > 0).await;
             // The batch leaves as it is if no more operations come.
             let _ = timeout_at(linger.deadline(), self.wait_for_queue(|length| linger.is_large(length))).await;
-            let ((batch, operations), started) = (self.next_batch(), Instant::now());
+            let ((batch, mail, operations), started) = (self.next_batch(), Instant::now());
             if operations.is_empty() {
                 continue;
             }
-            outbox.push(&ToCoordinator::Batch(batch));
-            let done = done.recv().await?;
+            let has_mail = !mail.changes.is_empty() || !mail.reads.is_empty();
+            outbox.push(&if has_mail { ToCoordinator::MailBatch(batch, mail) } else { ToCoordinator::Batch(batch) });
+            let (done, pages) = done.recv().await?;
             linger.record(operations.len(), started.elapsed());
-            self.finish(node, operations, done)?;
+            self.finish(node, operations, done, pages)?;
         }
     }
 
@@ -173,7 +228,8 @@ impl Committer {
     }
 
     /// A batch, and its operations with the indices of their fences.
-    fn next_batch(&self) -> (Batch, Vec<(u32, Operation)>) {
+    fn next_batch(&self) -> (Batch, BatchMail, Vec<(u32, Operation)>) {
+        let mut mail = BatchMail::default();
         let (mut batch, mut operations, mut fences, mut bytes) = (Batch::default(), Vec::new(), HashMap::new(), 0);
         while bytes < BATCH_BYTES && operations.len() < BATCH_OPERATIONS_MAX {
             let Some(operation) = self.queue.lock().pop_front() else { break };
@@ -186,20 +242,31 @@ impl Committer {
             });
             match &operation.kind {
                 OperationKind::Load(_) => batch.loads.push((fence, operation.key.to_string())),
+                OperationKind::ReadInbox(after, _) => mail.reads.push((fence, operation.key.to_string(), *after)),
                 OperationKind::Commit { record, writes, .. } => {
-                    if let Some(write) = record.lock().take_write(*writes, fence, &operation.key) {
-                        bytes += write.bytes(operation.ownership.type_name);
+                    let mut pending = record.lock();
+                    if let Some(write) = pending.take_write(*writes, fence, &operation.key) {
+                        bytes += write.bytes(operation.ownership.type_name) + std::mem::take(&mut pending.mail_bytes);
+                        let changes = std::mem::take(&mut pending.mail).into_iter();
+                        mail.changes.extend(changes.map(|change| (batch.writes.len() as u32, change)));
                         batch.writes.push(write);
                     }
                 }
             }
             operations.push((fence, operation));
         }
-        (batch, operations)
+        (batch, mail, operations)
     }
 
     /// Releases the answers of a batch. `None` if the coordinator has taken a shard away that this node still holds.
-    fn finish(&self, node: &EntityNode, operations: Vec<(u32, Operation)>, done: BatchDone) -> Option<()> {
+    fn finish(
+        &self,
+        node: &EntityNode,
+        operations: Vec<(u32, Operation)>,
+        done: BatchDone,
+        pages: Vec<InboxPage>,
+    ) -> Option<()> {
+        let mut pages = pages.into_iter();
         let (mut loaded, mut postponed) = (done.loaded.map(Vec::into_iter), Vec::new());
         for (fence, Operation { ownership, key, kind }) in operations {
             let is_current = *done.is_current.get(fence as usize)?;
@@ -214,7 +281,14 @@ impl Committer {
                         _ => postponed.push(Operation { ownership, key, kind: OperationKind::Load(reply) }),
                     }
                 }
-                OperationKind::Commit { answer: Some(Answer { reply_to, sequence, outcome }), .. } if is_current => {
+                OperationKind::ReadInbox(after, reply) => match pages.next() {
+                    Some(page) if is_current => drop(reply.send(page)),
+                    _ => postponed.push(Operation { ownership, key, kind: OperationKind::ReadInbox(after, reply) }),
+                },
+                OperationKind::Commit { waiter: Waiter::Task(done), .. } if is_current => done.send(()).unwrap_or(()),
+                OperationKind::Commit { waiter: Waiter::Caller(Answer { reply_to, sequence, outcome }), .. }
+                    if is_current =>
+                {
                     reply_to.answer(node, ownership.request_id(&key, sequence), outcome);
                 }
                 OperationKind::Commit { .. } => {}

@@ -7,6 +7,7 @@ use futures::future::AbortHandle;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
+use super::run::Call;
 use crate::error::EntityError;
 use crate::ids::MessageId;
 use crate::node::EntityNode;
@@ -27,29 +28,39 @@ pub(super) struct Mailbox {
     bytes: usize,
     /// The leader's time, if reminders are due.
     pub(super) wake_ms: Option<u64>,
+    /// True if the inbox may have posts.
+    pub(super) has_mail: bool,
+    /// The kind of work that is looked for first.
+    turn: usize,
     /// The call that is being handled.
     current: Option<MessageId>,
     task: Option<AbortHandle>,
 }
 
 pub(super) struct IncomingCall {
-    pub(super) id: MessageId,
-    pub(super) first_unanswered: u64,
+    pub(super) call: Call,
     pub(super) is_resent: bool,
-    pub(super) deadline: Instant,
     pub(super) handler: HandlerFn,
-    pub(super) payload: Box<[u8]>,
-    pub(super) reply_to: ReplyTo,
     pub(super) _permit: OwnedSemaphorePermit,
+}
+
+impl std::ops::Deref for IncomingCall {
+    type Target = Call;
+
+    fn deref(&self) -> &Call {
+        &self.call
+    }
 }
 
 /// The next thing that an entity handles.
 pub(super) enum Work {
     Call(IncomingCall),
     Reminders { now_ms: u64 },
+    Mail,
 }
 
 /// The router that waits for a call.
+#[derive(Clone)]
 pub(crate) enum ReplyTo {
     Local,
     Remote(Arc<Outbox>),
@@ -73,7 +84,15 @@ impl ReplyTo {
 
 impl Mailbox {
     pub(super) fn new(task: AbortHandle) -> Mailbox {
-        Mailbox { calls: VecDeque::with_capacity(1), bytes: 0, wake_ms: None, current: None, task: Some(task) }
+        Mailbox {
+            calls: VecDeque::with_capacity(1),
+            bytes: 0,
+            wake_ms: None,
+            has_mail: false,
+            turn: 0,
+            current: None,
+            task: Some(task),
+        }
     }
 
     pub(super) fn push(&mut self, call: IncomingCall, now: Instant) -> Result<(), EntityError> {
@@ -98,11 +117,19 @@ impl Mailbox {
 
     pub(super) fn pop(&mut self, now: Instant) -> Option<Work> {
         self.drop_expired(now);
-        // Reminders and calls take turns, since a slow periodic reminder is always due.
-        let was_call = self.current.take().is_some();
-        if let Some(now_ms) = self.wake_ms.take_if(|_| was_call || self.calls.is_empty()) {
-            return Some(Work::Reminders { now_ms });
-        }
+        self.current = None;
+        // The kinds take turns, since a slow periodic reminder is always due, and posts may never run out.
+        (0..3).find_map(|_| {
+            self.turn = (self.turn + 1) % 3;
+            match self.turn {
+                1 => self.pop_call(),
+                2 => self.wake_ms.take().map(|now_ms| Work::Reminders { now_ms }),
+                _ => std::mem::take(&mut self.has_mail).then_some(Work::Mail),
+            }
+        })
+    }
+
+    fn pop_call(&mut self) -> Option<Work> {
         let call = self.calls.pop_front()?;
         self.bytes -= call.payload.len();
         self.current = Some(call.id);

@@ -7,29 +7,36 @@
 //! ```
 //!
 //! - `activation`: runs an entity. `committer`: its loads and commits. `passivation`: removes idle entities.
-//! - `mailbox`: its queue. `serve`: the connections of other nodes' routers.
+//! - `run`: one run of a handler. `runs`: all that have not ended.
+//! - `mailbox`: an entity's queue. `serve`: the connections of other nodes' routers.
 
 mod activation;
 mod committer;
 mod mailbox;
 pub(crate) mod passivation;
+pub(crate) mod run;
+pub(crate) mod runs;
 pub(crate) mod serve;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::{AbortHandle, Abortable, FutureExt};
+use bytes::Bytes;
+use futures::future::{AbortHandle, Abortable, FutureExt, join_all};
 use lru::LruCache;
 use parking_lot::Mutex;
+use starling_core::protocol::EntityLoad;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::activation::Activation;
 use self::committer::Committer;
 pub(crate) use self::committer::{BATCH_BYTES, BATCH_OPERATIONS_MAX};
 pub(crate) use self::mailbox::ReplyTo;
 use self::mailbox::{IncomingCall, Mailbox, Work};
+use self::run::Call;
+use self::runs::Runs;
 use crate::entity_ref::DEADLINE_MAX;
 use crate::error::EntityError;
 use crate::ids::{EntityId, Epoch, MessageId, SHARDS, shard_of};
@@ -55,6 +62,7 @@ pub(crate) struct Host {
     /// The number and the size of entities above which some are passivated.
     pub(crate) limits: Mutex<(usize, usize)>,
     pub(crate) committer: Committer,
+    pub(crate) runs: Runs,
 }
 
 struct Shard {
@@ -70,6 +78,7 @@ struct Shard {
 struct Ownership {
     fence: Fence,
     type_name: &'static str,
+    since: Instant,
     is_over: AtomicBool,
 }
 
@@ -95,6 +104,7 @@ impl Host {
             capacity: Arc::new(Semaphore::new(QUEUED_BYTES_MAX)),
             limits: Mutex::new((2_000_000, 1024 * 1024 * 1024)),
             committer: Committer::new(),
+            runs: Runs::new(types),
         }
     }
 
@@ -109,15 +119,19 @@ impl Host {
     }
 
     pub(crate) fn stats(&self) -> EntityStats {
-        let mut stats = EntityStats::default();
-        for shard in &self.shards {
-            if let Some(shard) = &*shard.lock() {
-                stats.shards += 1;
-                stats.active += shard.entities.len();
-                stats.bytes += shard.bytes;
-            }
-        }
-        stats
+        stats_of(&self.shards)
+    }
+
+    /// The load of each type.
+    pub(crate) fn loads(&self) -> Vec<EntityLoad> {
+        let load = |(type_index, shards)| {
+            let (stats, mut load) = (stats_of(shards), EntityLoad::default());
+            [load.shards, load.active, load.bytes] =
+                [stats.shards, stats.active, stats.bytes].map(|count| count as u64);
+            [load.handled, load.failed, load.stuck] = self.runs.counts(type_index);
+            load
+        };
+        self.shards.chunks(SHARDS).enumerate().map(load).collect()
     }
 
     /// The shards that the node wants to keep. Between sessions it has only volatile ones.
@@ -125,6 +139,18 @@ impl Host {
         let claim = |shard: &Shard| (!shard.is_draining).then_some(shard.ownership.fence);
         self.shards.iter().filter_map(|shard| shard.lock().as_ref().and_then(claim)).collect()
     }
+}
+
+fn stats_of(shards: &[Mutex<Option<Shard>>]) -> EntityStats {
+    let mut stats = EntityStats::default();
+    for shard in shards {
+        if let Some(shard) = &*shard.lock() {
+            stats.shards += 1;
+            stats.active += shard.entities.len();
+            stats.bytes += shard.bytes;
+        }
+    }
+    stats
 }
 
 impl Ownership {
@@ -210,9 +236,17 @@ pub(crate) fn deliver(
     let bytes = (CALL_OVERHEAD_BYTES + payload.len()) as u32;
     let permit = Arc::clone(&node.host.capacity).try_acquire_many_owned(bytes).map_err(|_| EntityError::Full)?;
     let deadline = now + Duration::from_millis(timeout_ms.into()).min(DEADLINE_MAX);
-    let payload = payload.into();
-    let call = IncomingCall { id, first_unanswered, is_resent, deadline, handler, payload, reply_to, _permit: permit };
-    shard.mailbox(node, key, now).push(call, now)
+    let payload = Bytes::copy_from_slice(payload);
+    let call = Call { id, first_unanswered, deadline, name: handler.message, payload, reply_to };
+    shard.mailbox(node, key, now).push(IncomingCall { call, is_resent, handler: handler.run, _permit: permit }, now)
+}
+
+/// Lets an entity read its inbox.
+pub(crate) fn wake_for_mail(node: &Arc<EntityNode>, entity: &EntityId) {
+    with_shard_of(node, entity, |shard| {
+        let has_inbox = node.types[shard.ownership.type_index()].is_durable();
+        (has_inbox && !shard.is_draining).then(|| shard.mailbox(node, &entity.key, Instant::now()).has_mail = true)
+    });
 }
 
 /// Lets an entity handle its due reminders.
@@ -255,8 +289,12 @@ pub(crate) fn assign(node: &Arc<EntityNode>, type_index: usize, index: u8, route
     match shard.as_mut() {
         None if route.is_draining => node.session.send(&ToCoordinator::Released(fence)),
         None => {
-            let ownership =
-                Arc::new(Ownership { fence, type_name: node.types[type_index].name, is_over: AtomicBool::new(false) });
+            let ownership = Arc::new(Ownership {
+                fence,
+                type_name: node.types[type_index].name,
+                since: Instant::now(),
+                is_over: AtomicBool::new(false),
+            });
             *shard = Some(Shard { ownership, is_draining: false, entities: LruCache::unbounded(), bytes: 0 });
         }
         Some(shard) if route.is_draining && !shard.is_draining => {
@@ -274,6 +312,8 @@ async fn drain(node: Arc<EntityNode>, ownership: Arc<Ownership>) {
     while Arc::strong_count(&ownership) > 2 && Instant::now() < deadline {
         sleep(DRAIN_POLL_INTERVAL).await;
     }
+    let cancelled = node.host.runs.of_shard(&ownership);
+    let _ = timeout(DRAIN_TIMEOUT, join_all(cancelled.iter().map(|run| run.withdraw_attempt()))).await;
     let mut shard = node.host.shard(ownership.type_index(), ownership.fence.shard).lock();
     if let Some(drained) = shard.take_if(|shard| Arc::ptr_eq(&shard.ownership, &ownership)) {
         release(&node, drained);

@@ -17,6 +17,7 @@ pub(crate) async fn run(node: Arc<EntityNode>) {
     loop {
         sleep(SWEEP_INTERVAL).await;
         let now = Instant::now();
+        node.host.runs.log_stuck(now);
         let mut removed = Vec::new();
         for shard in &node.host.shards {
             if let Some(shard) = &mut *shard.lock() {

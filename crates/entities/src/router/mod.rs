@@ -24,6 +24,7 @@ use crate::ids::{Epoch, KEY_BYTES_MAX, MessageId, SHARDS, check_length, shard_of
 use crate::node::EntityNode;
 use crate::outbox::Outbox;
 use crate::receipts::Outcome;
+use crate::suspicions::MARKED_ATTEMPTS_MAX;
 use crate::wire::{Request, RequestId, ToHost};
 
 /// The interval at which deadlines and connections are checked.
@@ -38,7 +39,8 @@ pub(crate) const CALL_OVERHEAD_BYTES: usize = 256;
 
 /// The calls of a node.
 pub(crate) struct Router {
-    sender: u64,
+    /// A random number that identifies this process.
+    pub(crate) sender: u64,
     next_sequence: AtomicU64,
     /// The shards of the first type, then those of the second, and so on.
     shards: Vec<Mutex<RouterShard>>,
@@ -82,6 +84,10 @@ struct Call {
     attempts: u32,
     /// The epoch in which it was last sent.
     epoch: Epoch,
+    /// True if the owner of that epoch has given the shard up in good order.
+    is_drained: bool,
+    /// The number of owners that were lost with it.
+    lost_owners: u8,
     completion: Completion,
     _permits: [OwnedSemaphorePermit; 2],
 }
@@ -200,8 +206,17 @@ pub(crate) async fn submit(
     let RouterShard { route, link, queues } = &mut *shard;
     let calls = &mut queues.get_mut(&content.key).ok_or(EntityError::Closed)?.calls;
     let sequence = router.next_sequence.fetch_add(1, Ordering::Relaxed);
-    let mut call =
-        Call { sequence, content, deadline, attempts: 0, epoch: Epoch::default(), completion, _permits: permits };
+    let mut call = Call {
+        sequence,
+        content,
+        deadline,
+        attempts: 0,
+        epoch: Epoch::default(),
+        is_drained: false,
+        lost_owners: 0,
+        completion,
+        _permits: permits,
+    };
     if let Some((_, epoch)) = *route {
         let first_unanswered = calls.front().map_or(sequence, |first| first.sequence);
         transmit(node, link.as_deref(), epoch, &mut call, first_unanswered, now)?;
@@ -234,8 +249,13 @@ fn transmit(
     first_unanswered: u64,
     now: Instant,
 ) -> Result<(), EntityError> {
-    let is_resent = call.attempts > 0 && call.epoch == epoch;
-    (call.attempts, call.epoch) = (call.attempts + 1, epoch);
+    let is_resent = call.attempts > 0 && (call.epoch == epoch || !call.is_drained);
+    call.lost_owners = call.lost_owners.saturating_add(u8::from(is_resent && call.epoch != epoch));
+    // The record of a durable entity counts the attempts itself.
+    if call.lost_owners > MARKED_ATTEMPTS_MAX && !node.types[call.content.type_index].is_durable() {
+        return Err(EntityError::Crashed(format!("its node or the leader was lost in {} attempts", call.lost_owners)));
+    }
+    (call.attempts, call.epoch, call.is_drained) = (call.attempts + 1, epoch, false);
     let NewCall { type_index, key, message, payload, .. } = &call.content;
     let request = Request {
         type_name: node.types[*type_index].name,
@@ -280,16 +300,30 @@ fn resend(node: &Arc<EntityNode>, shard: &mut RouterShard) {
 }
 
 /// Sets the owner of a shard. Without one, its calls wait.
-pub(crate) fn set_route(node: &Arc<EntityNode>, type_index: usize, shard: u8, route: Option<(NodeId, Epoch)>) {
+pub(crate) fn set_route(
+    node: &Arc<EntityNode>,
+    type_index: usize,
+    shard: u8,
+    route: Option<(NodeId, Epoch)>,
+    is_draining: bool,
+) {
     let mut shard = node.router.shard(type_index, shard).lock();
     if shard.route == route {
         return;
     }
+    shard.queues.values_mut().flat_map(|queue| &mut queue.calls).for_each(|call| call.is_drained |= is_draining);
     (shard.route, shard.link) = (route, None);
     if route.is_some_and(|(owner, _)| owner == node.environment.node()) {
         resend(node, &mut shard);
     } else if !shard.queues.is_empty() {
         renew_link(node, &mut shard);
+    }
+}
+
+/// Forgets the owners of all shards.
+pub(crate) fn clear_routes(node: &EntityNode) {
+    for mut shard in node.router.shards.iter().map(Mutex::lock) {
+        (shard.route, shard.link) = (None, None);
     }
 }
 
@@ -357,7 +391,10 @@ fn expiry_error(node: &EntityNode, call: &Call, owner: Option<NodeId>, refusal: 
     let entity = node.entity_id(call.content.type_index, Arc::clone(&call.content.key));
     let cause = node.session.problem().unwrap_or_else(|| match owner {
         Some(owner) => format!("{entity} is on node {owner}, and is busy or cannot be reached"),
-        None => format!("no node hosts {entity}: start this program in a role other than `scheduler`"),
+        None => format!(
+            "no node hosts {entity}: start this program in a role other than `scheduler`; while the type's VERSION \
+             changes, the command `entities` shows for which node it waits"
+        ),
     });
     match refusal {
         _ if call.attempts > 0 => EntityError::Deadline { timeout: call.content.timeout, cause },

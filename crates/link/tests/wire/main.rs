@@ -27,6 +27,7 @@ fn messages_keep_their_layouts() {
         layout_of::<directory::ToNode>(),
         layout_of::<registry::Delta>(),
         layout_of::<ledger::Entry>(),
+        layout_of::<protocol::EntityOverview>(),
     ];
     assert_layouts("link", PROTOCOL_VERSION, layouts);
 }

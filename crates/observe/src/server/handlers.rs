@@ -20,6 +20,7 @@ use crate::actors::{self, ActorMetricsView};
 use crate::api::{
     ActorView, Counts, ExchangeView, ExplanationView, GraphNodeView, GraphView, Overview, TaskView, TasksView,
 };
+use crate::entities::{self, EntitiesView};
 use crate::metrics;
 use crate::source::SourceError;
 
@@ -30,7 +31,7 @@ const TASKS_LISTED_MAX: u32 = 100;
 /// The timeout after which the demand is omitted from the metrics. A false 0 would make an autoscaler remove all
 /// workers.
 const DEMAND_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout after which the actors are omitted from the metrics.
+/// The timeout after which the actors and the entities are omitted from the metrics.
 const ACTORS_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Exchanges the token of the request for a cookie.
@@ -46,10 +47,20 @@ pub(super) async fn health() -> &'static str {
 }
 
 pub(super) async fn ready(State(server): State<Arc<ServerState>>) -> Response {
-    match server.watcher.source().status().leader {
-        Some(_) => "ready\n".into_response(),
-        None => (StatusCode::SERVICE_UNAVAILABLE, "nobody leads the cluster\n").into_response(),
-    }
+    let source = server.watcher.source();
+    let no_leader = source.status().leader.is_none().then(|| "nobody leads the cluster".to_owned());
+    probe_response("ready\n", no_leader.or_else(|| source.not_ready()))
+}
+
+pub(super) async fn safe_to_stop(State(server): State<Arc<ServerState>>) -> Response {
+    probe_response("safe to stop\n", server.watcher.source().unsafe_to_stop())
+}
+
+fn probe_response(success: &'static str, problem: Option<String>) -> Response {
+    problem.map_or_else(
+        || success.into_response(),
+        |problem| (StatusCode::SERVICE_UNAVAILABLE, problem + "\n").into_response(),
+    )
 }
 
 pub(super) async fn metrics_text(State(server): State<Arc<ServerState>>) -> Response {
@@ -57,13 +68,19 @@ pub(super) async fn metrics_text(State(server): State<Arc<ServerState>>) -> Resp
     let mut text = metrics::text(&overview);
     if overview.cluster.leader.is_some() {
         let source = server.watcher.source();
-        let (demand, rows) =
-            tokio::join!(timeout(DEMAND_TIMEOUT, source.demand()), timeout(ACTORS_TIMEOUT, actors::query_rows(source)));
+        let (demand, rows, entity_overview) = tokio::join!(
+            timeout(DEMAND_TIMEOUT, source.demand()),
+            timeout(ACTORS_TIMEOUT, actors::query_rows(source)),
+            timeout(ACTORS_TIMEOUT, source.entities()),
+        );
         if let Ok(Ok(demand)) = demand {
             text += &metrics::demand_text(&demand);
         }
         if let Ok(Ok(rows)) = rows {
             text += &actors::metrics_text(rows);
+        }
+        if let Ok(Ok(Some(entity_overview))) = entity_overview {
+            text += &entities::metrics_text(&entity_overview, &source.status());
         }
     }
     ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
@@ -161,6 +178,11 @@ pub(super) async fn actor_metrics(
     State(server): State<Arc<ServerState>>,
 ) -> Result<Json<Vec<ActorMetricsView>>, SourceError> {
     Ok(Json(actors::views(actors::query_rows(server.watcher.source()).await?)))
+}
+
+pub(super) async fn entities(State(server): State<Arc<ServerState>>) -> Result<Json<EntitiesView>, SourceError> {
+    let source = server.watcher.source();
+    Ok(Json(entities::view(&source.entities().await?.unwrap_or_default(), &source.status())))
 }
 
 fn actor_view(actor: ActorStatus) -> ActorView {

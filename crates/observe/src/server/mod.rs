@@ -190,6 +190,7 @@ fn router(server: Arc<ServerState>) -> Router {
         .route("/api/v1/scaling", get(scaling::scaling))
         .route("/api/v1/actors", get(handlers::actors))
         .route("/api/v1/actor-metrics", get(handlers::actor_metrics))
+        .route("/api/v1/entities", get(handlers::entities))
         .route_layer(middleware::from_fn(limit_time))
         // This handler has its own timeout.
         .route("/api/v1/profile", get(profile::profile))
@@ -203,6 +204,7 @@ fn router(server: Arc<ServerState>) -> Router {
         .route("/api/openapi.json", get(assets::openapi))
         .route("/health", get(handlers::health))
         .route("/ready", get(handlers::ready))
+        .route("/safe-to-stop", get(handlers::safe_to_stop))
         .merge(protected)
         .fallback(not_found)
         .layer(middleware::map_response(add_security_headers))

@@ -12,7 +12,7 @@ use thiserror::Error;
 use tokio::time::{Instant, sleep};
 
 use super::{Row, Table, TableWrite};
-use crate::driver::LOG_BYTES_STALL;
+use crate::compaction::LOG_BYTES_STALL;
 use crate::node::Quorum;
 use crate::wire::{QuorumAnswer, QuorumRequest};
 
@@ -40,7 +40,7 @@ impl Quorum {
     /// Creates the table, unless the cluster has one. From then on, nodes without a storage neither vote nor lead.
     /// Every node must speak protocol 11.
     pub async fn create_table(&self, term: Term) -> Result<(), TableError> {
-        let shared = &self.shared;
+        let shared = self.shared();
         if self.ledger().has_table() {
             return Ok(());
         }
@@ -53,6 +53,7 @@ impl Quorum {
                 || shared.rpc.lease.has_acked(term.0, *node, Instant::now(), shared.config.timeouts.lease)
         };
         let others = membership.nodes().map(|(node, _)| *node).filter(|node| *node != shared.config.node);
+        let shared = &shared;
         let probe = |node| async move { (node, shared.rpc.send_request(node, QuorumRequest::HasTableStorage).await) };
         for (node, answer) in join_all(others.map(probe)).await {
             match answer {
@@ -71,7 +72,7 @@ impl Quorum {
     /// This has no timeout, so a leader always knows the outcome. It waits without a quorum, while the disk is full,
     /// and while the log grows faster than it is compacted.
     pub async fn write_table(&self, term: Term, writes: Vec<TableWrite>) -> Result<(), TableError> {
-        while self.is_log_stalled() && self.shared.is_running() {
+        while self.is_log_stalled() && self.shared().is_running() {
             sleep(STALL_POLL_INTERVAL).await;
         }
         self.commit_batch(TableBatch { term, writes }).await
@@ -79,7 +80,12 @@ impl Quorum {
 
     async fn commit_batch(&self, batch: TableBatch) -> Result<(), TableError> {
         let term = batch.term;
-        match self.shared.raft.client_write(LedgerEntry::Table(Arc::new(batch))).await {
+        let shared = self.shared();
+        // The node may have left the term's cluster.
+        if !shared.is_elected(&shared.metrics()) {
+            return Err(TableError::NotLeader);
+        }
+        match shared.raft.client_write(LedgerEntry::Table(Arc::new(batch))).await {
             Ok(response) if response.log_id.leader_id.term == term.0 => Ok(()),
             _ => Err(TableError::NotLeader),
         }
@@ -117,14 +123,20 @@ impl Quorum {
     /// The disk's error, while writes to the table wait for disk space on this node.
     pub fn table_disk_full(&self) -> Option<String> {
         let flush_error = || self.table().ok()?.disk_full.lock().clone().filter(|_| self.is_log_stalled());
-        self.shared.store.disk_full().or_else(flush_error)
+        self.shared().store.disk_full().or_else(flush_error)
     }
 
     fn is_log_stalled(&self) -> bool {
-        self.shared.store.log_size().0 > LOG_BYTES_STALL
+        self.shared().store.log_size(0).0 > LOG_BYTES_STALL
     }
 
-    fn table(&self) -> Result<&Arc<Table>, TableError> {
-        self.shared.rpc.table.as_ref().ok_or(TableError::NoStorage(self.shared.config.node))
+    /// The sizes of this node's table and of its log on disk, in bytes.
+    pub fn disk_bytes(&self) -> (u64, u64) {
+        (self.table().map_or(0, |table| table.storage.disk_bytes()), self.shared().store.log_size(0).0)
+    }
+
+    fn table(&self) -> Result<Arc<Table>, TableError> {
+        let shared = self.shared();
+        shared.rpc.table.clone().ok_or(TableError::NoStorage(shared.config.node))
     }
 }

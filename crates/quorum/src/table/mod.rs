@@ -33,6 +33,13 @@ pub type Row = (Bytes, Bytes);
 /// A key with its new value. `None` deletes the key.
 pub type TableWrite = (Bytes, Option<Bytes>);
 
+/// The start of the keys that have no data of users. A cluster with only such rows has nothing to lose.
+pub const METADATA_PREFIX: &[u8] = b"\0";
+
+pub(crate) fn is_metadata(key: &[u8]) -> bool {
+    key.starts_with(METADATA_PREFIX)
+}
+
 /// An ordered key-value store. Each change is atomic, and durable when it returns. A write that fails for lack of space,
 /// or with [`io::ErrorKind::ResourceBusy`], is retried later.
 pub trait TableStorage: Debug + Send + Sync + 'static {
@@ -48,6 +55,10 @@ pub trait TableStorage: Debug + Send + Sync + 'static {
     fn stage(&self, is_first: bool, rows: &[Row]) -> io::Result<()>;
     /// Replaces the table with the staged one, and sets the index.
     fn promote(&self, index: u64) -> io::Result<()>;
+    /// The size of the files in bytes.
+    fn disk_bytes(&self) -> u64 {
+        0
+    }
     /// Releases the files. Later calls fail.
     fn close(&self) {}
     /// The location of the data, for error messages.
@@ -115,7 +126,12 @@ impl Table {
         }
     }
 
-    fn flush_blocking(&self, index: u64) -> io::Result<()> {
+    /// Returns whether data of users waits for a flush.
+    pub(crate) fn has_unflushed_data(&self) -> bool {
+        self.memtable.lock().last_key_value().is_some_and(|(key, _)| !is_metadata(key))
+    }
+
+    pub(crate) fn flush_blocking(&self, index: u64) -> io::Result<()> {
         let _storage_guard = self.staged.lock();
         if self.storage.index()? < Some(index) {
             let writes: Vec<TableWrite> =

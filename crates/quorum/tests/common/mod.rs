@@ -40,6 +40,8 @@ struct NetworkState {
     cut_links: BTreeSet<(NodeId, NodeId)>,
     /// The nodes that refuse requests as those of protocol 10 do.
     outdated: BTreeSet<NodeId>,
+    /// The size of the requests that each node has got.
+    received_bytes: BTreeMap<NodeId, usize>,
 }
 
 #[derive(Clone, Default)]
@@ -57,6 +59,7 @@ impl Transport for SimTransport {
             net.traverse_link(from, to).await?;
             let node = net.0.lock().unwrap().nodes.get(&to).cloned();
             let node = node.ok_or_else(|| TransportError("the node is not running".to_owned()))?;
+            *net.0.lock().unwrap().received_bytes.entry(to).or_default() += request.len();
             let is_refused = net.0.lock().unwrap().outdated.contains(&to) && request[0] != VERSION_OF_V10;
             let answer = node.answer(from, if is_refused { Bytes::new() } else { request }).await;
             net.traverse_link(to, from).await?;
@@ -130,6 +133,11 @@ impl Net {
         } else {
             outdated.remove(&id(number))
         };
+    }
+
+    /// The size of the requests that a node has got since the last call.
+    pub fn take_received_bytes(&self, number: u8) -> usize {
+        self.0.lock().unwrap().received_bytes.remove(&id(number)).unwrap_or(0)
     }
 
     pub fn heal(&self) {

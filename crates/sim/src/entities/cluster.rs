@@ -1,14 +1,17 @@
-//! The simulated nodes. The first ones may vote, and the others only host entities.
+//! The simulated nodes. Some may vote, and the others only host entities.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use starling_core::ids::NodeId;
-use starling_entities::embed::{EntityService, EntityType, ServiceConfig};
+use starling_entities::embed::{EntityService, ServiceConfig};
 use starling_quorum::{Quorum, QuorumConfig, Rank};
 use tokio::time::sleep;
 
 use super::environment::{Connections, Process, SimEnvironment};
+use super::history::History;
+use super::probes::{MineSite, program};
 use super::storage::SimTable;
 use crate::election::cluster::raft_timeouts;
 use crate::election::disk::SimDisk;
@@ -19,6 +22,8 @@ use crate::rng::Rng;
 pub(super) struct SimNode {
     pub(super) id: NodeId,
     pub(super) may_vote: bool,
+    /// True if it runs the new program.
+    pub(super) is_upgraded: bool,
     pub(super) disk: SimDisk,
     pub(super) table: SimTable,
     skew_ms: u64,
@@ -30,12 +35,17 @@ pub(super) struct RunningNode {
     pub(super) process: Arc<Process>,
     pub(super) service: EntityService,
     pub(super) quorum: Option<Quorum>,
+    site_service: Arc<Mutex<Option<EntityService>>>,
 }
 
 pub(super) struct EntityCluster {
     pub(super) net: SimNetwork,
     pub(super) connections: Connections,
     pub(super) nodes: Vec<SimNode>,
+    /// The number of tables that removed nodes have got from a leader.
+    pub(super) transfers: u64,
+    rng: Rng,
+    last_id: u8,
     is_fencing: bool,
 }
 
@@ -44,26 +54,46 @@ impl EntityCluster {
         let (delay_ms, drop_permille) = (*rng.pick(&[3, 20, 60]).unwrap_or(&3), *rng.pick(&[0, 20]).unwrap_or(&0));
         let net = SimNetwork::new(Rng::new(rng.bits()), delay_ms, drop_permille, drop_permille);
         let (candidates, services) = (*rng.pick(&[1, 3, 3, 3, 4]).unwrap_or(&3), rng.between(1, 2));
-        let node = |number: u64| SimNode {
-            id: NodeId([number as u8 + 1; 32]),
-            may_vote: number < candidates,
+        let connections = Connections::new(net.clone(), Rng::new(rng.bits()), delay_ms);
+        let mut cluster = EntityCluster {
+            connections,
+            net,
+            nodes: Vec::new(),
+            rng: Rng::new(rng.bits()),
+            last_id: 0,
+            transfers: 0,
+            is_fencing,
+        };
+        (0..candidates + services).for_each(|number| _ = cluster.add_node(number < candidates));
+        cluster
+    }
+
+    /// Adds a stopped node with an empty disk, and returns its number.
+    pub(super) fn add_node(&mut self, may_vote: bool) -> usize {
+        self.last_id += 1;
+        self.nodes.push(SimNode {
+            id: NodeId([self.last_id; 32]),
+            may_vote,
+            is_upgraded: false,
             disk: SimDisk::default(),
             table: SimTable::default(),
-            skew_ms: rng.below(2_000),
+            skew_ms: self.rng.below(2_000),
             incarnation: 0,
             running: None,
-        };
-        let nodes = (0..candidates + services).map(node).collect();
-        EntityCluster {
-            connections: Connections::new(net.clone(), Rng::new(rng.bits()), delay_ms),
-            net,
-            nodes,
-            is_fencing,
-        }
+        });
+        self.nodes.len() - 1
+    }
+
+    /// Kills a node, and drops its disk. Later nodes get lower numbers.
+    pub(super) async fn remove_node(&mut self, number: usize) {
+        self.crash(number).await;
+        let node = self.nodes.remove(number);
+        self.connections.reset(node.id);
+        self.transfers += node.table.transfers();
     }
 
     /// Starts a node on its disk.
-    pub(super) async fn start(&mut self, number: usize) -> Result<&RunningNode, String> {
+    pub(super) async fn start(&mut self, number: usize, history: &Arc<Mutex<History>>) -> Result<&RunningNode, String> {
         let node = &mut self.nodes[number];
         node.incarnation += 1;
         let mut quorum = None;
@@ -85,15 +115,18 @@ impl EntityCluster {
         let (process, connections) = (Process::start(), self.connections.clone());
         let environment =
             SimEnvironment { node: node.id, process: Arc::clone(&process), connections, skew_ms: node.skew_ms };
-        let config = ServiceConfig {
-            types: EntityType::linked(),
-            is_host: true,
+        let mut config = ServiceConfig {
             quorum: quorum.clone(),
             is_fencing: self.is_fencing,
+            ..ServiceConfig::new(program(node.is_upgraded))
         };
+        let site_service = Arc::new(Mutex::default());
+        config.resources.insert(MineSite { process: Arc::clone(&process), service: Arc::clone(&site_service) });
+        config.resources.insert(Arc::clone(history));
         let service = EntityService::start(Box::new(environment), config);
+        *site_service.lock() = Some(service.clone());
         self.connections.listen(node.id, service.clone(), quorum.clone());
-        Ok(node.running.insert(RunningNode { process, service, quorum }))
+        Ok(node.running.insert(RunningNode { process, service, quorum, site_service }))
     }
 
     /// Kills a node, which loses its memory.
@@ -102,6 +135,7 @@ impl EntityCluster {
         let Some(running) = node.running.take() else { return };
         running.process.kill();
         running.service.close();
+        running.site_service.lock().take();
         node.disk.unmount();
         drop(node.table.open());
         self.net.detach(node.id);

@@ -2,7 +2,7 @@
 //! loses none, until the connection is reset.
 
 use std::collections::BTreeMap;
-use std::future::poll_fn;
+use std::future::{poll_fn, ready};
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
@@ -12,7 +12,8 @@ use futures::channel::mpsc;
 use futures::future::BoxFuture;
 use futures::{FutureExt, SinkExt, StreamExt};
 use parking_lot::Mutex;
-use starling_core::ids::NodeId;
+use starling_core::ids::{NodeId, Term};
+use starling_core::wire::PROTOCOL_VERSION;
 use starling_entities::embed::{ConnectError, Connection, EntityService, Environment};
 use starling_quorum::Quorum;
 use tokio::task::JoinSet;
@@ -64,6 +65,10 @@ impl Process {
     pub(super) fn kill(&self) {
         drop(self.tasks.lock().take());
     }
+
+    pub(super) fn is_killed(&self) -> bool {
+        self.tasks.lock().is_none()
+    }
 }
 
 /// The connections of all nodes. They are cut where the quorum's network is.
@@ -77,6 +82,8 @@ pub(super) struct Connections {
 struct ConnectionsState {
     rng: Rng,
     delay_ms: u64,
+    /// Identifies the cluster. Nodes follow no leader of another.
+    founded: Term,
     listeners: BTreeMap<NodeId, (EntityService, Option<Quorum>)>,
     /// The tasks that carry frames, by the node that has opened their connection.
     pipes: BTreeMap<NodeId, JoinSet<()>>,
@@ -84,8 +91,22 @@ struct ConnectionsState {
 
 impl Connections {
     pub(super) fn new(net: SimNetwork, rng: Rng, delay_ms: u64) -> Connections {
-        let state = ConnectionsState { rng, delay_ms, listeners: BTreeMap::new(), pipes: BTreeMap::new() };
+        let state = ConnectionsState {
+            rng,
+            delay_ms,
+            founded: Term::before_founding(1, 0),
+            listeners: BTreeMap::new(),
+            pipes: BTreeMap::new(),
+        };
         Connections { net, started: Instant::now(), state: Arc::new(Mutex::new(state)) }
+    }
+
+    pub(super) fn founded(&self) -> Term {
+        self.state.lock().founded
+    }
+
+    pub(super) fn set_founded(&self, founded: Term) {
+        self.state.lock().founded = founded;
     }
 
     pub(super) fn listen(&self, node: NodeId, service: EntityService, quorum: Option<Quorum>) {
@@ -137,14 +158,31 @@ impl Connections {
         let end = |sink: mpsc::Sender<Bytes>, stream: mpsc::Receiver<Bytes>| Connection {
             sink: Box::pin(sink.sink_map_err(drop)),
             stream: stream.boxed(),
+            protocol: PROTOCOL_VERSION,
         };
         Some((end(requests, answers), end(responses, incoming), service))
+    }
+
+    fn open_to_leader(
+        &self,
+        from: NodeId,
+        serve: impl FnOnce(&EntityService, Connection),
+    ) -> Result<Connection, ConnectError> {
+        let opened = self.leader(from).and_then(|leader| self.open(from, leader));
+        let (near, far, service) =
+            opened.ok_or_else(|| ConnectError::Unavailable("no leader can be reached".to_owned()))?;
+        serve(&service, far);
+        Ok(near)
     }
 
     /// A node that leads, and that `from` can reach.
     fn leader(&self, from: NodeId) -> Option<NodeId> {
         let state = self.state.lock();
-        let leads = |quorum: &Option<Quorum>| quorum.as_ref().is_some_and(|quorum| quorum.has_leader_lease().is_some());
+        let leads = |quorum: &Option<Quorum>| {
+            quorum.as_ref().is_some_and(|quorum| {
+                quorum.has_leader_lease().is_some() && quorum.view().borrow().founded == state.founded
+            })
+        };
         state
             .listeners
             .iter()
@@ -181,7 +219,7 @@ impl Environment for SimEnvironment {
 
     fn connect(&self, node: NodeId) -> BoxFuture<'static, Result<Connection, String>> {
         let opened = self.connections.open(self.node, node).ok_or_else(|| "the node cannot be reached".to_owned());
-        std::future::ready(opened.map(|(near, far, service)| {
+        ready(opened.map(|(near, far, service)| {
             service.serve_calls(far);
             near
         }))
@@ -189,16 +227,14 @@ impl Environment for SimEnvironment {
     }
 
     fn connect_to_leader(&self) -> BoxFuture<'static, Result<Connection, ConnectError>> {
-        let opened = self.connections.leader(self.node).and_then(|leader| self.connections.open(self.node, leader));
-        let opened = opened.ok_or_else(|| ConnectError::Unavailable("no leader can be reached".to_owned()));
-        std::future::ready(opened.map(|(near, far, service)| {
-            service.serve_session(self.node, far);
-            near
-        }))
-        .boxed()
+        ready(self.connections.open_to_leader(self.node, |service, far| service.serve_session(self.node, far))).boxed()
     }
 
-    fn check_protocol(&self) -> BoxFuture<'static, Result<(), ConnectError>> {
-        std::future::ready(Ok(())).boxed()
+    fn connect_as_admin(&self) -> BoxFuture<'static, Result<Connection, ConnectError>> {
+        ready(self.connections.open_to_leader(self.node, EntityService::serve_admin)).boxed()
+    }
+
+    fn check_protocol(&self, _: u32, _: Vec<NodeId>) -> BoxFuture<'static, Result<(), ConnectError>> {
+        ready(Ok(())).boxed()
     }
 }

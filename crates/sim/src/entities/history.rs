@@ -2,10 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use starling_core::ids::NodeId;
 use starling_entities::{EntityError, Epoch};
 
 use super::EntityReport;
-use super::workload::{Journal, KEYS, sets_reminder};
+use super::workload::{Journal, KEYS, copy_target, sets_reminder};
+
+/// The largest number of processes that one message may crash.
+const EXPLOSIONS_MAX: u8 = 3;
 
 /// The calls of a run.
 #[derive(Default)]
@@ -17,6 +21,18 @@ pub(super) struct History {
     pub(super) report: EntityReport,
     /// The first violation that an answer has shown.
     pub(super) violation: Option<String>,
+    /// A node with the old program that the cluster must wait for, even while it is absent.
+    pub(super) old_host: Option<NodeId>,
+    pub(super) backup: Option<Backup>,
+    /// True if a dead letter was delivered again, and so out of order.
+    pub(super) has_retried: bool,
+    explosions: BTreeMap<String, u8>,
+}
+
+/// A backup, and the lengths that the journals had when it began.
+pub(super) struct Backup {
+    pub(super) file: Vec<u8>,
+    pub(super) lengths: [usize; KEYS],
 }
 
 #[derive(Default)]
@@ -43,7 +59,7 @@ impl History {
         *self.report.entry(name).or_default() += 1;
     }
 
-    fn check(&mut self, holds: bool, violation: impl FnOnce() -> String) {
+    pub(super) fn check(&mut self, holds: bool, violation: impl FnOnce() -> String) {
         if !holds {
             self.violation.get_or_insert_with(violation);
         }
@@ -55,6 +71,59 @@ impl History {
             length: positions.last_key_value().map_or(0, |(position, _)| position + 1),
             visit: visits.last_key_value().map(|(epoch, count)| (*epoch, *count)),
         }
+    }
+
+    pub(super) fn lengths(&self) -> [usize; KEYS] {
+        std::array::from_fn(|key| self.observed(key).length)
+    }
+
+    /// Continues from a journal of a restored or recovered cluster. If it has a least length, it must agree with all
+    /// answers. Otherwise it may come from a deposed leader's log.
+    pub(super) fn rewind(&mut self, key: usize, numbers: &[u64], length_min: Option<usize>) {
+        if let Some(length_min) = length_min {
+            self.check(numbers.len() >= length_min, || {
+                format!("journal {key}: a new cluster has {} of {length_min}", numbers.len())
+            });
+            numbers.iter().enumerate().for_each(|(position, number)| self.observe(key, position, *number));
+        }
+        let KeyHistory { senders, positions, flushed, .. } = &mut self.keys[key];
+        *senders = numbers.iter().map(|number| (*number, senders.get(number).copied().unwrap_or(*number))).collect();
+        *positions = numbers.iter().copied().enumerate().collect();
+        flushed.clear();
+    }
+
+    /// Lets callers use the new cluster.
+    pub(super) fn reopen(&mut self) {
+        (self.is_open, self.old_host, self.backup) = (true, None, None);
+        self.explosions.clear();
+    }
+
+    /// Returns whether a mine is to crash its process.
+    pub(super) fn explode(&mut self, key: &str) -> bool {
+        if self.is_open {
+            let count = *self.explosions.entry(key.to_owned()).and_modify(|count| *count += 1).or_insert(1);
+            self.check(count <= EXPLOSIONS_MAX, || format!("mine {key} has crashed {count} processes"));
+            self.count("explosion");
+        }
+        self.is_open
+    }
+
+    /// Returns the count of a note. No new version may be hosted while an old host can return.
+    pub(super) fn end_touch(&mut self, outcome: Result<(u32, u64), EntityError>) -> Option<u64> {
+        if self.old_host.is_none() && matches!(outcome, Err(EntityError::Load(_))) {
+            return None;
+        }
+        let (version, count) = self.answer("touch", outcome)?;
+        self.check(version == 1 || self.old_host.is_none(), || {
+            "a version was hosted that a host cannot read".to_owned()
+        });
+        Some(count)
+    }
+
+    /// A handler has acted on a number after its commit.
+    pub(super) fn end_effect(&mut self, key: usize, position: usize, number: u64) {
+        self.count("effect");
+        self.observe(key, position, number);
     }
 
     /// A new number, which is greater than all earlier ones.
@@ -103,11 +172,13 @@ impl History {
         *greatest = count.max(*greatest);
     }
 
-    /// Counts an outcome. Faults may cause timeouts, and no other errors.
+    /// Counts an outcome. Faults may cause timeouts and end handlers, and no other errors.
     fn answer<T>(&mut self, name: &'static str, outcome: Result<T, EntityError>) -> Option<T> {
         match &outcome {
             Ok(_) => self.count(name),
             Err(EntityError::Deadline { .. } | EntityError::Unavailable(_)) => self.count("timeout"),
+            Err(EntityError::Crashed(_) | EntityError::Interrupted(_)) => self.count("interrupted"),
+            Err(EntityError::Uncertain(_)) if name == "visit" => self.count("interrupted"),
             Err(error) => self.check(false, || format!("an unexpected error: {error}")),
         }
         outcome.ok()
@@ -118,8 +189,30 @@ impl History {
         self.check(first == number, || format!("journal {key}: position {position} had {first}, and then {number}"));
     }
 
-    /// Checks the final state of a journal, once all reminders are due.
-    pub(super) fn check_final(&mut self, key: usize, journal: Journal) {
+    /// Checks the final states, once all reminders are due and all posts are delivered.
+    pub(super) fn check_final(&mut self, journals: &[Journal]) {
+        for (key, journal) in journals.iter().enumerate() {
+            self.check_journal(key, journal.clone());
+            let mut unexplained = journal.copies.clone();
+            for source in journals {
+                let posted =
+                    Vec::from_iter(source.numbers.iter().copied().filter(|number| copy_target(*number) == Some(key)));
+                let mut handled = Vec::from_iter(unexplained.extract_if(.., |number| posted.contains(number)));
+                if self.has_retried {
+                    handled.sort_by_key(|number| posted.iter().position(|other| other == number));
+                }
+                handled.iter().for_each(|_| self.count("post"));
+                self.check(handled == posted, || {
+                    format!("journal {key}: the posts {posted:?} were handled as {handled:?}")
+                });
+            }
+            self.check(unexplained.is_empty(), || {
+                format!("journal {key}: no stored change has posted {unexplained:?}")
+            });
+        }
+    }
+
+    fn check_journal(&mut self, key: usize, journal: Journal) {
         self.end_read(key, self.observed(key), Ok(journal.clone()));
         let lost = self.keys[key].flushed.iter().copied().find(|number| !journal.numbers.contains(number));
         self.check(lost.is_none(), || format!("journal {key}: {lost:?} was flushed, and lost"));

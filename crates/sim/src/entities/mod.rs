@@ -4,10 +4,13 @@
 //!
 //! - `cluster`: the nodes; `environment`: their connections and executors; `storage`: their tables.
 //! - `workload`: the entities and their callers; `history`: what the callers were told, and its checks; `run`: faults.
+//! - `operations`: what operators do; `probes`: the entities that only those need.
 
 mod cluster;
 mod environment;
 mod history;
+mod operations;
+mod probes;
 mod run;
 mod storage;
 mod workload;
@@ -37,7 +40,9 @@ mod tests {
             report.into_iter().for_each(|(name, count)| *sum.entry(name).or_default() += count);
         }
         let faults = ["crash", "crash-all", "torn-write", "leave", "pause", "partition", "reset", "table-transfer"];
-        for name in faults.into_iter().chain(["append", "flush", "read", "reminder", "visit"]) {
+        let operations = ["replace", "wipe", "recover", "restore", "rollback", "deleted", "explosion", "dead-letter"];
+        let calls = ["append", "flush", "read", "reminder", "visit", "post", "effect", "touch"];
+        for name in faults.into_iter().chain(operations).chain(calls) {
             assert!(sum.contains_key(name), "{name} was not exercised: {sum:?}");
         }
     }

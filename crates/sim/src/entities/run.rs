@@ -4,26 +4,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::try_join_all;
 use parking_lot::Mutex;
-use starling_core::ids::Term;
-use starling_core::ledger::Entry;
 use tokio::time::{Instant, sleep};
 
 use super::EntityReport;
 use super::cluster::EntityCluster;
 use super::history::History;
+use super::operations::retry_dead_letters;
 use super::workload::{Journal, KEYS, Read, call_entities};
 use crate::rng::Rng;
 
-const FAULT_PHASE: Duration = Duration::from_secs(60);
+const FAULT_PHASE: Duration = Duration::from_secs(70);
 /// The time in which calls end and reminders fire, once nothing fails.
 const RECOVERY_PHASE: Duration = Duration::from_secs(30);
+const MINE_DELAY: Duration = Duration::from_secs(6);
 const CALLERS_PER_NODE: usize = 3;
 
-struct EntityRun {
-    rng: Rng,
-    cluster: EntityCluster,
-    history: Arc<Mutex<History>>,
+pub(super) struct EntityRun {
+    pub(super) rng: Rng,
+    pub(super) cluster: EntityCluster,
+    pub(super) history: Arc<Mutex<History>>,
     started_at: Instant,
     trace: Option<fn(&str)>,
 }
@@ -47,11 +48,10 @@ pub(super) async fn run(
     let cluster = EntityCluster::new(&mut rng, is_fencing);
     let mut run = EntityRun { rng, cluster, history: Arc::default(), started_at: Instant::now(), trace };
     let outcome = run.run_phases(scenario).await;
-    for number in 0..run.cluster.nodes.len() {
-        run.cluster.crash(number).await;
-        run.cluster.connections.reset(run.cluster.nodes[number].id);
-        (0..run.cluster.nodes[number].table.transfers()).for_each(|_| run.history.lock().count("table-transfer"));
+    while !run.cluster.nodes.is_empty() {
+        run.cluster.remove_node(0).await;
     }
+    (0..run.cluster.transfers).for_each(|_| run.history.lock().count("table-transfer"));
     outcome.map(|()| run.history.lock().report.clone())
 }
 
@@ -71,13 +71,23 @@ impl EntityRun {
                 self.cluster.crash(number).await;
             }
         }
-        self.heal().await?;
-        self.advance(RECOVERY_PHASE).await?;
-        let entities = self.cluster.nodes[0].running.as_ref().ok_or("a node is down")?.service.entities().clone();
-        for key in 0..KEYS {
-            let journal = entities.entity::<Journal>(key.to_string()).send(Read).await;
-            self.history.lock().check_final(key, journal.map_err(|error| format!("without faults: {error}"))?);
+        // A mine may still end its process.
+        for time in [MINE_DELAY, RECOVERY_PHASE] {
+            self.heal().await?;
+            self.advance(time).await?;
         }
+        self.heal().await?;
+        if let Some(stray) =
+            (0..self.cluster.nodes.len()).find(|it| self.cluster.nodes[*it].may_vote && self.view_of(*it).is_none())
+        {
+            return Err(format!("node {stray} has not joined the cluster"));
+        }
+        let entities = self.cluster.nodes[0].running.as_ref().ok_or("a node is down")?.service.entities().clone();
+        retry_dead_letters(&entities, &self.history).await?;
+        self.advance(Duration::from_secs(3)).await?;
+        let read = |key: usize| entities.entity::<Journal>(key.to_string()).send(Read);
+        let journals = try_join_all((0..KEYS).map(read)).await.map_err(|error| format!("without faults: {error}"))?;
+        self.history.lock().check_final(&journals);
         self.advance(Duration::ZERO).await
     }
 
@@ -93,7 +103,6 @@ impl EntityRun {
 
     #[cfg(test)]
     async fn delay_commits(&mut self) -> Result<(), String> {
-        self.advance(Duration::from_secs(4)).await?;
         for number in (0..self.cluster.nodes.len()).filter(|number| !self.cluster.nodes[*number].may_vote) {
             self.cluster.isolate(number, || true);
         }
@@ -105,23 +114,32 @@ impl EntityRun {
 
     async fn bootstrap(&mut self) -> Result<(), String> {
         self.start(0).await?;
-        let quorum = self.cluster.nodes[0].running.as_ref().and_then(|node| node.quorum.clone()).ok_or("it is down")?;
-        quorum.bootstrap().await.map_err(|error| error.to_string())?;
-        quorum.propose(Entry::Founded(Term::before_founding(1, 0))).await.map_err(|error| error.to_string())?;
-        self.heal().await
-    }
-
-    async fn start(&mut self, number: usize) -> Result<(), String> {
-        let (node, sender) = (self.cluster.start(number).await?, self.rng.bits());
-        for _ in 0..CALLERS_PER_NODE {
-            let (entities, history) = (node.service.entities().clone(), Arc::clone(&self.history));
-            node.process.spawn(call_entities(entities, sender, history, Rng::new(self.rng.bits())).boxed());
-        }
+        self.found(0, self.cluster.connections.founded()).await?;
+        self.heal().await?;
+        // The cluster gets to know its hosts.
+        self.advance(Duration::from_secs(4)).await?;
+        self.history.lock().old_host = self.cluster.nodes.last().map(|node| node.id);
         Ok(())
     }
 
+    pub(super) async fn start(&mut self, number: usize) -> Result<(), String> {
+        self.cluster.start(number, &self.history).await?;
+        self.start_callers(number);
+        Ok(())
+    }
+
+    pub(super) fn start_callers(&mut self, number: usize) {
+        let (node, sender) = (&self.cluster.nodes[number], self.rng.bits());
+        let Some(running) = &node.running else { return };
+        for _ in 0..CALLERS_PER_NODE {
+            let (entities, history) = (running.service.entities().clone(), Arc::clone(&self.history));
+            let rng = Rng::new(self.rng.bits());
+            running.process.spawn(call_entities(entities, node.is_upgraded, sender, history, rng).boxed());
+        }
+    }
+
     /// Ends all partitions and pauses, frees the disks, and starts the nodes that are down.
-    async fn heal(&mut self) -> Result<(), String> {
+    pub(super) async fn heal(&mut self) -> Result<(), String> {
         self.cluster.net.heal();
         for number in 0..self.cluster.nodes.len() {
             self.cluster.nodes[number].table.set_full(false);
@@ -137,7 +155,7 @@ impl EntityRun {
     async fn fault(&mut self) -> Result<(), String> {
         let number = self.rng.below(self.cluster.nodes.len() as u64) as usize;
         let node = &self.cluster.nodes[number];
-        let name = match (self.rng.below(100), &node.running) {
+        let name = match (self.rng.below(150), &node.running) {
             (0..12, Some(_)) => {
                 self.cluster.crash(number).await;
                 "crash"
@@ -154,6 +172,7 @@ impl EntityRun {
                 "torn-write"
             }
             (24..31, Some(running)) => {
+                self.history.lock().old_host.take_if(|host| *host == node.id);
                 running.service.leave().await;
                 self.cluster.crash(number).await;
                 "leave"
@@ -177,6 +196,7 @@ impl EntityRun {
                 node.table.set_full(true);
                 "disk-full"
             }
+            (100.., _) => self.operate(number).await?.unwrap_or("nothing"),
             _ => {
                 self.heal().await?;
                 "heal"
@@ -189,8 +209,8 @@ impl EntityRun {
         Ok(())
     }
 
-    /// Advances time, and kills the nodes that have died in a write.
-    async fn advance(&mut self, time: Duration) -> Result<(), String> {
+    /// Advances time, and kills the nodes that have died in a write or of a mine.
+    pub(super) async fn advance(&mut self, time: Duration) -> Result<(), String> {
         let end = Instant::now() + time;
         loop {
             if let Some(violation) = self.history.lock().violation.take() {
@@ -201,7 +221,8 @@ impl EntityRun {
             }
             sleep(Duration::from_millis(20)).await;
             for number in 0..self.cluster.nodes.len() {
-                if self.cluster.nodes[number].disk.has_crashed() {
+                let node = &self.cluster.nodes[number];
+                if node.disk.has_crashed() || node.running.as_ref().is_some_and(|running| running.process.is_killed()) {
                     self.cluster.crash(number).await;
                 }
             }

@@ -7,9 +7,10 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_entities::{Context, Durable, Entities, Entity, Epoch, Handler, entity};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::history::History;
+use super::probes::touch;
 use crate::rng::Rng;
 
 /// The number of entities of each type.
@@ -21,6 +22,8 @@ pub(super) struct Journal {
     pub(super) numbers: Vec<u64>,
     /// The numbers of the reminders that have fired.
     pub(super) reminded: Vec<u64>,
+    /// The numbers that journals have posted to this one.
+    pub(super) copies: Vec<u64>,
 }
 
 impl Entity for Journal {
@@ -44,6 +47,11 @@ pub(super) fn sets_reminder(number: u64) -> bool {
     number.is_multiple_of(16)
 }
 
+/// The journal to which the handler of this number posts it.
+pub(super) fn copy_target(number: u64) -> Option<usize> {
+    number.is_multiple_of(3).then_some((number / 3) as usize % KEYS)
+}
+
 impl Handler<Append> for Journal {
     type Reply = Option<usize>;
 
@@ -58,7 +66,27 @@ impl Handler<Append> for Journal {
         if sets_reminder(number) {
             context.remind_after(&number.to_string(), Duration::from_secs(number % 5)).expect("few are pending");
         }
+        if let Some(target) = copy_target(number) {
+            context.post(&context.entity::<Journal>(target.to_string()), Copy(number)).expect("few are pending");
+        }
+        if number.is_multiple_of(7) {
+            context.commit(self).await.expect("the state is small");
+            let history = context.resource::<Arc<Mutex<History>>>().expect("each node has it");
+            history.lock().end_effect(context.key().parse().expect("keys are numbers"), position, number);
+            sleep(Duration::from_millis(number % 2 * 50)).await;
+        }
         Some(position)
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Copy(u64);
+
+impl Handler<Copy> for Journal {
+    type Reply = ();
+
+    async fn handle(&mut self, Copy(number): Copy, _: &mut Context<Journal>) {
+        self.copies.push(number);
     }
 }
 
@@ -73,7 +101,7 @@ impl Handler<Read> for Journal {
     }
 }
 
-entity!(durable Journal: Append, Read);
+entity!(durable Journal: Append, Copy, Read);
 
 /// Counts its visits, without stored state.
 #[derive(Default)]
@@ -98,13 +126,19 @@ impl Handler<Visit> for Room {
 entity!(volatile Room: Visit);
 
 /// Calls entities until the history is closed. `sender` identifies this incarnation of the node.
-pub(super) async fn call_entities(entities: Entities, sender: u64, history: Arc<Mutex<History>>, mut rng: Rng) {
+pub(super) async fn call_entities(
+    entities: Entities,
+    is_upgraded: bool,
+    sender: u64,
+    history: Arc<Mutex<History>>,
+    mut rng: Rng,
+) {
     while history.lock().is_open {
         let key = rng.below(KEYS as u64) as usize;
         let deadline = Duration::from_secs(*rng.pick(&[1, 20]).unwrap_or(&1));
         let journal = entities.entity::<Journal>(key.to_string()).deadline(deadline);
         let before = history.lock().observed(key);
-        match rng.below(10) {
+        match rng.below(11) {
             0 => {
                 let number = history.lock().begin_append(key, sender);
                 if journal.tell(Append(number)).await.is_ok()
@@ -126,6 +160,7 @@ pub(super) async fn call_entities(entities: Entities, sender: u64, history: Arc<
                 let outcome = journal.send(Read).await;
                 history.lock().end_read(key, before, outcome);
             }
+            8 => drop(timeout(deadline, touch(&entities, is_upgraded, &key.to_string(), &history)).await),
             _ => {
                 let outcome = entities.entity::<Room>(key.to_string()).deadline(deadline).send(Visit).await;
                 history.lock().end_visit(key, before, outcome);

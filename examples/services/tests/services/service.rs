@@ -72,8 +72,12 @@ impl Service {
     }
 
     /// Stops the service like Ctrl-C.
-    pub(crate) fn interrupt(mut self) {
-        self.signal(Signal::SIGINT);
+    pub(crate) fn interrupt(self) {
+        self.stop(Signal::SIGINT);
+    }
+
+    pub(crate) fn stop(mut self, signal: Signal) {
+        self.signal(signal);
         let deadline = Instant::now() + TEST_TIMEOUT;
         while self.child.try_wait().unwrap().is_none() {
             assert!(Instant::now() < deadline, "the service has not ended");

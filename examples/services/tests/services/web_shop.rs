@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -11,6 +12,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use starling::ClusterSecret;
+use starling_testing::reserve_port;
 use tempfile::TempDir;
 
 use crate::service::{SECRET, Service, TEST_TIMEOUT, example, try_request};
@@ -20,29 +22,45 @@ const USERS: usize = 12;
 struct Shop {
     directory: TempDir,
     secret: ClusterSecret,
-    /// The addresses of each node for requests and for other nodes, once it has started.
-    addresses: Mutex<[Option<(String, String)>; 3]>,
+    /// The address of each node for other nodes.
+    nodes: Vec<String>,
+    /// The address of each node for requests, once it has started.
+    addresses: Mutex<[String; 3]>,
 }
 
 impl Shop {
-    fn new() -> Shop {
-        Shop { directory: tempfile::tempdir().unwrap(), secret: ClusterSecret::generate(), addresses: Mutex::default() }
+    fn new(count: usize) -> Shop {
+        let nodes = (0..count).map(|_| format!("127.0.0.1:{}", reserve_port())).collect();
+        Shop {
+            directory: tempfile::tempdir().unwrap(),
+            secret: ClusterSecret::generate(),
+            nodes,
+            addresses: Mutex::default(),
+        }
+    }
+
+    fn data_dir(&self, number: usize) -> PathBuf {
+        self.directory.path().join(number.to_string())
     }
 
     fn start(&self, number: usize) -> Service {
-        let addresses = self.addresses.lock().unwrap().clone();
-        let node_address = |number: usize| addresses[number].as_ref().map(|(_, node)| node.as_str());
         let mut command = Command::new(example("web_shop"));
-        command
-            .env(SECRET, self.secret.to_text())
-            .arg("--data-dir")
-            .arg(self.directory.path().join(number.to_string()));
-        command.args(["--node", node_address(number).unwrap_or("127.0.0.1:0")]);
-        command.args(node_address(0).filter(|_| number > 0).iter().flat_map(|join| ["--join", join]));
+        command.env(SECRET, self.secret.to_text()).arg("--data-dir").arg(self.data_dir(number));
+        command.args(["--node", &self.nodes[number]]);
+        command.args((self.nodes.len() > 1).then(|| format!("--join={}", self.nodes.join(","))));
         let service =
             Service::run(command.stderr(File::create(self.directory.path().join(format!("{number}.log"))).unwrap()));
-        self.addresses.lock().unwrap()[number] = Some((service.address.clone(), service.node.clone().unwrap()));
+        self.addresses.lock().unwrap()[number] = service.address.clone();
         service
+    }
+
+    fn start_all(&self) -> Vec<Option<Service>> {
+        let nodes = scope(|threads| {
+            let starting = Vec::from_iter((0..3).map(|number| threads.spawn(move || self.start(number))));
+            starting.into_iter().map(|node| Some(node.join().unwrap())).collect()
+        });
+        wait_until("all nodes are ready", || (0..3).all(|number| self.has_logged(number, "the node is ready")));
+        nodes
     }
 
     fn has_logged(&self, number: usize, text: &str) -> bool {
@@ -50,7 +68,7 @@ impl Shop {
     }
 
     fn request(&self, number: usize, request: &str) -> anyhow::Result<serde_json::Value> {
-        let (address, _) = self.addresses.lock().unwrap()[number % 3].clone().unwrap();
+        let address = self.addresses.lock().unwrap()[number % 3].clone();
         try_request(&address, request)
     }
 
@@ -102,9 +120,8 @@ impl Drop for SetOnDrop<'_> {
 
 #[test]
 fn carts_survive_the_loss_of_each_node_a_pause_and_the_loss_of_all() {
-    let (shop, acknowledged, is_done) = (&Shop::new(), &AtomicUsize::new(0), &AtomicBool::new(false));
-    let mut nodes: Vec<Option<Service>> = (0..3).map(|number| Some(shop.start(number))).collect();
-    wait_until("three nodes vote", || (0..3).all(|number| shop.has_logged(number, "three nodes vote")));
+    let (shop, acknowledged, is_done) = (&Shop::new(3), &AtomicUsize::new(0), &AtomicBool::new(false));
+    let mut nodes = shop.start_all();
     let wait_for_progress = || {
         let target = acknowledged.load(Ordering::Relaxed) + 4 * USERS;
         wait_until("more items were added", || acknowledged.load(Ordering::Relaxed) >= target);
@@ -130,8 +147,7 @@ fn carts_survive_the_loss_of_each_node_a_pause_and_the_loss_of_all() {
 
         nodes.iter().flatten().for_each(|node| node.signal(Signal::SIGKILL));
         nodes.clear();
-        let starting = Vec::from_iter((0..3).map(|number| threads.spawn(move || shop.start(number))));
-        nodes.extend(starting.into_iter().map(|node| Some(node.join().unwrap())));
+        nodes = shop.start_all();
         wait_for_progress();
 
         drop(stop);
@@ -151,8 +167,46 @@ fn carts_survive_the_loss_of_each_node_a_pause_and_the_loss_of_all() {
 }
 
 #[test]
+fn transfers_neither_lose_nor_double_items_while_nodes_are_killed_stopped_and_wiped() {
+    let (shop, transfers, is_done) = (&Shop::new(3), &AtomicUsize::new(0), &AtomicBool::new(false));
+    let mut nodes = shop.start_all();
+    (0..USERS).for_each(|user| drop(shop.request(0, &format!("POST /carts/{user}/{user}")).unwrap()));
+    let transfer = move |user: usize| {
+        for number in (0..).take_while(|_| !is_done.load(Ordering::Relaxed)) {
+            let moved = shop.request(number, &format!("POST /transfers/{user}/{}", (user + number) % USERS));
+            transfers.fetch_add(moved.is_ok_and(|count| count != 0).into(), Ordering::Relaxed);
+            sleep(Duration::from_millis(20));
+        }
+    };
+    let wait_for_progress = || {
+        let target = transfers.load(Ordering::Relaxed) + 5;
+        wait_until("more items were moved", || transfers.load(Ordering::Relaxed) >= target);
+    };
+    scope(|threads| {
+        let _stop = SetOnDrop(is_done);
+        (0..USERS).for_each(|user| drop(threads.spawn(move || transfer(user))));
+        for (number, node) in nodes.iter_mut().enumerate().rev() {
+            wait_until("the node may stop", || shop.request(number, "GET /safe-to-stop").is_ok());
+            wait_for_progress();
+            node.take_if(|_| number == 1).into_iter().for_each(|node| node.stop(Signal::SIGTERM));
+            *node = None;
+            if number == 0 {
+                std::fs::remove_dir_all(shop.data_dir(0)).unwrap();
+            }
+            *node = Some(shop.start(number));
+        }
+        wait_for_progress();
+    });
+    wait_until("each item is in one cart", || {
+        let mut items = Vec::from_iter((0..USERS).flat_map(|user| shop.items(0, user).unwrap()));
+        items.sort_by_key(|item| item.parse::<usize>().unwrap());
+        items.into_iter().eq((0..USERS).map(|user| user.to_string()))
+    });
+}
+
+#[test]
 fn a_full_disk_is_a_clear_error_and_loses_nothing() {
-    let shop = Shop::new();
+    let shop = Shop::new(1);
     let node = shop.start(0);
     assert_eq!(shop.request(0, "POST /carts/0/tea").unwrap(), 1);
     let limit_files = |bytes| {

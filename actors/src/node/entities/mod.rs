@@ -1,25 +1,33 @@
 //! Runs entities on the mesh, and their handlers on threads of their own.
 
+mod recovery;
+
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, sink, stream};
 use parking_lot::Mutex;
+use starling_client::Cluster;
 use starling_core::ids::{NodeId, Term};
-use starling_core::protocol::V11;
-use starling_entities::embed::{ConnectError, Connection, EntityService, EntityType, Environment, ServiceConfig};
-use starling_entities::{Entities, EntityRef, Registered};
+use starling_entities::embed::{
+    ConnectError, Connection, EntityService, EntityType, Environment, ServiceConfig, polled_handler,
+};
+use starling_entities::{Entities, EntityAdmin, EntityRef, Registered};
 use starling_link::question::{NotSpoken, check_every_node_speaks};
 use starling_link::{Hello, Leaders, Welcome, encode_one, no_leader_reason};
 use starling_quorum::Quorum;
 use starling_runtime::mesh::{Link, LinkSender, Mesh, MeshError};
+use starling_runtime::os::crashes;
 use starling_runtime::unix_time;
 use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+pub(super) use self::recovery::storage_in;
+pub use self::recovery::{recover, restore};
 use super::Node;
-use crate::node_config::NodeRole;
+use crate::node_config::{MeshOptions, NodeRole};
 
 /// The duration of one search for the leader, and of the diagnosis after a failed one.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,24 +47,49 @@ impl Node {
     }
 }
 
+/// The operations of an operator on the entities of a client's cluster.
+pub fn admin_of(cluster: &Cluster) -> EntityAdmin {
+    let (mesh, leaders) = (cluster.mesh().clone(), Leaders::new());
+    EntityAdmin::new(move || connect_to_leader(mesh.clone(), leaders.clone(), Hello::EntityAdmin).boxed())
+}
+
 /// The entities of a node. Dropping this stops them.
 pub(super) struct NodeEntities {
     pub(super) service: EntityService,
     handlers: Arc<HandlerThreads>,
+    _crash_reporter: JoinSet<()>,
 }
 
 impl NodeEntities {
-    pub(super) fn start(mesh: &Mesh, leaders: &Leaders, role: NodeRole, quorum: Option<Quorum>) -> NodeEntities {
+    pub(super) fn start(
+        mesh: &Mesh,
+        leaders: &Leaders,
+        role: NodeRole,
+        options: &MeshOptions,
+        quorum: Option<Quorum>,
+    ) -> NodeEntities {
         let handlers = Arc::new(HandlerThreads::default());
         let environment = MeshEnvironment {
             mesh: mesh.clone(),
             leaders: leaders.clone(),
+            quorum: quorum.clone(),
             runtime: Handle::current(),
             handlers: Arc::clone(&handlers),
         };
-        let is_host = role != NodeRole::Scheduler;
-        let config = ServiceConfig { types: EntityType::linked(), is_host, quorum, is_fencing: true };
-        NodeEntities { service: EntityService::start(Box::new(environment), config), handlers }
+        let config = ServiceConfig {
+            is_host: role != NodeRole::Scheduler && !options.hosts_no_entities,
+            quorum,
+            resources: options.entity_resources.clone(),
+            ..ServiceConfig::new(EntityType::linked())
+        };
+        let (service, mut crash_reporter) = (EntityService::start(Box::new(environment), config), JoinSet::new());
+        let (reporting, mut crashes) = (service.clone(), crashes::subscribe());
+        crash_reporter.spawn(async move {
+            while let Ok(crash) = crashes.recv().await {
+                reporting.report_crash(crash.work(), &crash.reason()).await;
+            }
+        });
+        NodeEntities { service, handlers, _crash_reporter: crash_reporter }
     }
 }
 
@@ -67,26 +100,35 @@ impl Drop for NodeEntities {
     }
 }
 
-/// Accepts the session of a node with the leader of `term`.
-pub(super) async fn serve_session(service: &EntityService, link: Link, term: Term) {
-    if let Ok(welcome) = encode_one(&Welcome::Session { term })
-        && link.tx.send(welcome).await.is_ok()
-    {
-        service.serve_session(link.peer, connection(link));
-    }
+/// Accepts a link as the leader of `term`.
+pub(super) async fn welcome(link: Link, term: Term) -> Option<Connection> {
+    link.tx.send(encode_one(&Welcome::Session { term }).ok()?).await.ok()?;
+    Some(connection(link))
 }
 
 pub(super) fn connection(link: Link) -> Connection {
+    let protocol = link.protocol();
     let send = |tx: LinkSender, frame| async move { tx.send(frame).await.map(|()| tx).map_err(drop) };
     let stream = stream::unfold(link.rx, |mut rx| async move { Some((rx.recv().await?, rx)) }).boxed();
-    Connection { sink: Box::pin(sink::unfold(link.tx, send)), stream }
+    Connection { sink: Box::pin(sink::unfold(link.tx, send)), stream, protocol }
 }
 
 struct MeshEnvironment {
     mesh: Mesh,
     leaders: Leaders,
+    quorum: Option<Quorum>,
     runtime: Handle,
     handlers: Arc<HandlerThreads>,
+}
+
+impl MeshEnvironment {
+    fn open(&self, hello: Hello) -> BoxFuture<'static, Result<Connection, ConnectError>> {
+        let view = self.quorum.as_ref().map(|quorum| quorum.view().borrow().clone());
+        match view.filter(|view| view.is_halted).and_then(|view| view.problem) {
+            Some(reason) => std::future::ready(Err(ConnectError::Unsupported(reason))).boxed(),
+            None => connect_to_leader(self.mesh.clone(), self.leaders.clone(), hello).boxed(),
+        }
+    }
 }
 
 impl Environment for MeshEnvironment {
@@ -113,13 +155,17 @@ impl Environment for MeshEnvironment {
     }
 
     fn connect_to_leader(&self) -> BoxFuture<'static, Result<Connection, ConnectError>> {
-        connect_to_leader(self.mesh.clone(), self.leaders.clone()).boxed()
+        self.open(Hello::EntitySession)
     }
 
-    fn check_protocol(&self) -> BoxFuture<'static, Result<(), ConnectError>> {
+    fn connect_as_admin(&self) -> BoxFuture<'static, Result<Connection, ConnectError>> {
+        self.open(Hello::EntityAdmin)
+    }
+
+    fn check_protocol(&self, protocol: u32, others: Vec<NodeId>) -> BoxFuture<'static, Result<(), ConnectError>> {
         let mesh = self.mesh.clone();
         async move {
-            check_every_node_speaks(&mesh, Vec::new(), V11).await.map_err(|error| match error {
+            check_every_node_speaks(&mesh, others, protocol).await.map_err(|error| match error {
                 NotSpoken::Earlier(..) => ConnectError::Unsupported(error.to_string()),
                 NotSpoken::Unknown(..) => ConnectError::Unavailable(error.to_string()),
             })
@@ -128,14 +174,14 @@ impl Environment for MeshEnvironment {
     }
 }
 
-async fn connect_to_leader(mesh: Mesh, leaders: Leaders) -> Result<Connection, ConnectError> {
-    let problem = match leaders.open(&mesh, &Hello::EntitySession, SEARCH_TIMEOUT).await {
+async fn connect_to_leader(mesh: Mesh, leaders: Leaders, hello: Hello) -> Result<Connection, ConnectError> {
+    let problem = match leaders.open(&mesh, &hello, SEARCH_TIMEOUT).await {
         Ok(Some((_, Welcome::Refused(refusal)))) => return Err(ConnectError::Unsupported(refusal.to_string())),
         Ok(Some((link, welcome))) => {
             let term = welcome.term().unwrap_or_default();
-            let Connection { sink, stream } = connection(link);
+            let Connection { sink, stream, protocol } = connection(link);
             let next_leader = async move { leaders.later_than(term).await };
-            return Ok(Connection { sink, stream: stream.take_until(next_leader).boxed() });
+            return Ok(Connection { sink, stream: stream.take_until(next_leader).boxed(), protocol });
         }
         Err(error @ MeshError::NotAllowed { .. }) => return Err(ConnectError::Unsupported(error.to_string())),
         Err(error @ MeshError::EarlierProtocol { node, .. })
@@ -164,8 +210,16 @@ impl HandlerThreads {
     fn handle(&self) -> Option<&Handle> {
         let start = || {
             let threads = std::thread::available_parallelism().map_or(1, usize::from).max(HANDLER_THREADS_MIN);
-            let built =
-                Builder::new_multi_thread().worker_threads(threads).thread_name("entities").enable_all().build();
+            if let Err(error) = crashes::watch(polled_handler) {
+                tracing::warn!(%error, "a message that crashes this process will be tried on other nodes");
+            }
+            let mut builder = Builder::new_multi_thread();
+            let built = builder
+                .worker_threads(threads)
+                .thread_name("entities")
+                .on_thread_start(crashes::prepare_thread)
+                .enable_all()
+                .build();
             let runtime =
                 built.inspect_err(|error| tracing::warn!(%error, "entities share the node's threads")).ok()?;
             Some(self.runtime.lock().insert(runtime).handle().clone())

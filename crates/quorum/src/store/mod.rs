@@ -1,15 +1,20 @@
-//! Raft's persistent state, in three files:
+//! Raft's persistent state, in these files:
 //!
-//! - `vote`: the node's last vote, its cluster, the last log entry that it has acknowledged, and the protocol that the
-//!   other two files need.
+//! - `vote`: the node's last vote, its cluster, an entry that it has acknowledged, and the protocol that `log` and
+//!   `snapshot` need.
 //! - `log`: a header and the entries. Records are appended and synced before they are acknowledged.
 //! - `snapshot`: the ledger up to some entry, which allows the log to drop the entries before.
+//! - `acknowledged`: the last entry that the node has acknowledged, which tells a damaged log from a torn append. It is
+//!   not synced, so that an append costs one sync. After a power failure it may be behind, but never ahead.
+//! - `halted`: the reason why the node has stopped serving, after a [conflict](crate::conflict) with another cluster.
 //!
 //! `vote` and `snapshot` are replaced atomically. After a crash the files hold at least everything that was
 //! acknowledged; otherwise the node refuses to start, since a lost vote or entry would break Raft's safety.
 //!
 //! When the disk is full, a write is retried from its beginning until it succeeds. After any other error the content of
 //! the files is unknown, so the node stops participating in the quorum.
+
+pub(crate) mod files;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,20 +24,23 @@ use std::time::Duration;
 use openraft::EntryPayload;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
-use starling_core::ids::NodeId;
+use starling_core::ids::{NodeId, Term};
 use starling_core::protocol::{LedgerEntry, V11};
 use starling_core::wire::PROTOCOL_VERSION;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use self::files::{encode, encode_acknowledged, read, read_hard_state, read_log, read_snapshot};
 use crate::disk::{Disk, MemoryDisk};
 use crate::error::QuorumError;
 use crate::raft::{LogId, RaftEntry, SnapshotMeta, Vote};
-use crate::record;
+use crate::table::is_metadata;
 
 pub(crate) const VOTE: &str = "vote";
 pub(crate) const LOG: &str = "log";
 pub(crate) const SNAPSHOT: &str = "snapshot";
+const ACKNOWLEDGED: &str = "acknowledged";
+pub(crate) const HALTED: &str = "halted";
 
 /// The version of the file format. Files of another version are refused.
 pub(crate) const FORMAT: u32 = 2;
@@ -47,6 +55,28 @@ pub(crate) const DISK_FULL_RETRY_MAX: Duration = Duration::from_secs(2);
 /// The random id of the cluster that a log belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterId(pub(crate) [u8; 16]);
+
+impl ClusterId {
+    /// Ends the id of a cluster that an operator has founded from earlier state.
+    const RESTORED: [u8; 4] = *b"anew";
+
+    /// The id of a restored cluster, or of one that was recovered from `former`.
+    pub(crate) fn restored(former: Option<ClusterId>) -> ClusterId {
+        let mut id: [u8; 16] = rand::random();
+        former.into_iter().for_each(|former| id[..8].copy_from_slice(&former.lineage()));
+        id[12..].copy_from_slice(&ClusterId::RESTORED);
+        ClusterId(id)
+    }
+
+    pub(crate) fn is_restored(self) -> bool {
+        self.0.ends_with(&ClusterId::RESTORED)
+    }
+
+    /// What a cluster shares with those that are recovered from it.
+    pub(crate) fn lineage(self) -> [u8; 8] {
+        std::array::from_fn(|index| self.0[index])
+    }
+}
 
 /// The content of `snapshot`: the position in the log that it covers, and the encoded ledger.
 pub(crate) type SavedSnapshot = (SnapshotMeta, Vec<u8>);
@@ -113,6 +143,10 @@ struct StoreStatus {
     disk_full_state: Option<(usize, String)>,
     /// True if the node is stopping. Writes then fail instead of waiting for disk space.
     is_stopping: bool,
+    /// The reason why the node does not serve its cluster, until an operator acts.
+    halted: Option<String>,
+    /// True once the files have had a snapshot, or an entry with a user's data.
+    has_data: bool,
 }
 
 /// The copy of the log in memory.
@@ -143,10 +177,18 @@ impl QuorumStore {
         }
         let is_fast = disk.is_fast();
         let path = disk.display_path("").trim_end_matches('/').to_owned();
-        let status = Mutex::new(StoreStatus { hard_state, failure: None, disk_full_state: None, is_stopping: false });
+        let halted = read(&mut *disk, HALTED)?.filter(|reason| !reason.is_empty());
+        let status = Mutex::new(StoreStatus {
+            hard_state,
+            failure: None,
+            disk_full_state: None,
+            is_stopping: false,
+            halted: halted.map(|reason| String::from_utf8_lossy(&reason).into_owned()),
+            has_data: snapshot.is_some() || log.entries.values().any(|(entry, _)| has_data(entry)),
+        });
         let snapshot_end = watch::Sender::new(snapshot_end.map(|id| id.index));
-        let store =
-            QuorumStore { node, path, is_fast, disk: Mutex::new(disk), status, log: Mutex::new(log), snapshot_end };
+        let (disk, log) = (Mutex::new(disk), Mutex::new(log));
+        let store = QuorumStore { node, path, is_fast, disk, status, log, snapshot_end };
         Ok((store, snapshot))
     }
 
@@ -165,10 +207,33 @@ impl QuorumStore {
         &self.path
     }
 
-    /// Closes the files, so that another store can open them.
-    pub(crate) fn close(&self) {
+    /// Closes the files, and returns them. Once they are dropped, another store can open them.
+    pub(crate) fn close(&self) -> Box<dyn Disk> {
         self.mark_failed("it was stopped".to_owned());
-        *self.disk() = Box::new(MemoryDisk::new());
+        std::mem::replace(&mut *self.disk(), Box::new(MemoryDisk::new()))
+    }
+
+    /// Returns whether anything would be lost without these files.
+    pub(crate) fn has_data(&self) -> bool {
+        self.status().has_data
+    }
+
+    /// The term with which the cluster was founded, while the log still begins with it.
+    pub(crate) fn founding_term(&self) -> Option<Term> {
+        self.log().entries.values().take(16).find_map(|(entry, _)| match entry.payload {
+            EntryPayload::Normal(LedgerEntry::Founded(term)) => Some(term),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn halted(&self) -> Option<String> {
+        self.status().halted.clone()
+    }
+
+    /// Stops the node's service at once, and then also for later starts.
+    pub(crate) async fn halt(self: &Arc<QuorumStore>, reason: String) -> io::Result<()> {
+        self.status().halted = Some(reason.clone());
+        self.run(WritePriority::Background, move |_, disk| disk.replace(HALTED, reason.as_bytes())).await
     }
 
     pub(crate) fn failure(&self) -> Option<String> {
@@ -213,10 +278,11 @@ impl QuorumStore {
         self.log().purged
     }
 
-    /// The size of the log in bytes and in entries.
-    pub(crate) fn log_size(&self) -> (u64, u64) {
+    /// The size of the log from an index on, in bytes and in entries.
+    pub(crate) fn log_size(&self, from: u64) -> (u64, u64) {
         let log = self.log();
-        (log.len, log.entries.len() as u64)
+        let first_and_last = log.entries.range(from..).next().zip(log.entries.last_key_value());
+        first_and_last.map_or((0, 0), |((first, (_, offset)), (last, _))| (log.len - offset, last - first + 1))
     }
 
     /// The entries in `from..to`, limited to about `bytes_max` bytes, but at least one if the range has any.
@@ -281,6 +347,7 @@ impl QuorumStore {
             if let EntryPayload::Normal(change) = &entry.payload {
                 self.require_format(change.protocol(), matches!(change, LedgerEntry::Table(_))).await?;
             }
+            self.status().has_data |= has_data(entry);
             offsets.push(records.len() as u64);
             records.extend(encode(entry)?);
         }
@@ -291,15 +358,15 @@ impl QuorumStore {
         };
         self.run(WritePriority::Blocking, move |store, disk| {
             if has_stale_tail {
-                if store.hard_state().acknowledged > last {
-                    store.update_hard_state(disk, |hard_state| hard_state.acknowledged = last)?;
-                }
+                store.limit_acknowledged(disk, last)?;
                 disk.truncate(LOG, len)?;
             }
             // From here on the file may end with a part of the records.
             has_stale_tail = true;
             disk.append(LOG, &records)?;
-            store.update_hard_state(disk, |hard_state| hard_state.acknowledged = Some(end))
+            // Even a failed write may have raised it.
+            store.status().hard_state.acknowledged = Some(end);
+            disk.overwrite(ACKNOWLEDGED, &encode_acknowledged(Some(end))?)
         })
         .await?;
         let mut log = self.log();
@@ -339,9 +406,7 @@ impl QuorumStore {
         let len = file.len() as u64;
         let end = remaining.last_key_value().map_or(up_to.index, |(index, _)| *index);
         self.run(WritePriority::Blocking, move |store, disk| {
-            if store.hard_state().acknowledged > Some(end) {
-                store.update_hard_state(disk, |hard_state| hard_state.acknowledged = Some(end))?;
-            }
+            store.limit_acknowledged(disk, Some(end))?;
             disk.replace(LOG, &file)
         })
         .await?;
@@ -359,6 +424,7 @@ impl QuorumStore {
     ) -> io::Result<()> {
         let snapshot_end = meta.last_log_id.map(|id| id.index);
         let record = encode(&(FORMAT, meta, &*ledger))?;
+        self.status().has_data = true;
         self.run(priority, move |store, disk| {
             // The log may begin where the later snapshot ends.
             if *store.snapshot_end.borrow() > snapshot_end {
@@ -432,6 +498,15 @@ impl QuorumStore {
         if self.is_fast { Ok(run()) } else { tokio::task::spawn_blocking(run).await.map_err(io::Error::other) }
     }
 
+    /// Lowers the last acknowledged entry, before the log loses those after `last`.
+    fn limit_acknowledged(&self, disk: &mut dyn Disk, last: Option<u64>) -> io::Result<()> {
+        if self.hard_state().acknowledged <= last {
+            return Ok(());
+        }
+        disk.replace(ACKNOWLEDGED, &encode_acknowledged(last)?)?;
+        self.update_hard_state(disk, |hard_state| hard_state.acknowledged = last)
+    }
+
     fn update_hard_state(&self, disk: &mut dyn Disk, change: impl FnOnce(&mut HardState)) -> io::Result<()> {
         let mut hard_state = self.hard_state();
         change(&mut hard_state);
@@ -490,6 +565,15 @@ impl Drop for DiskSpaceWait {
     }
 }
 
+/// Returns false for the entries that a cluster writes even if nobody uses it.
+fn has_data(entry: &RaftEntry) -> bool {
+    match &entry.payload {
+        EntryPayload::Normal(LedgerEntry::Table(batch)) => batch.writes.iter().any(|(key, _)| !is_metadata(key)),
+        EntryPayload::Normal(change) => !matches!(change, LedgerEntry::Founded(_) | LedgerEntry::JobsBelow(_)),
+        EntryPayload::Blank | EntryPayload::Membership(_) => false,
+    }
+}
+
 /// Returns whether the error may be transient: the disk is full, or the process has no free file descriptor.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     const ENFILE: i32 = 23;
@@ -500,107 +584,6 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
             error.kind(),
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge
         )
-}
-
-fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
-    let content = postcard::to_stdvec(value).map_err(io::Error::other)?;
-    record::frame(&content).ok_or_else(|| io::Error::other("the record is larger than 4 GiB"))
-}
-
-fn corruption_error(disk: &dyn Disk, name: &str, what: impl Into<String>) -> QuorumError {
-    QuorumError::Damaged { place: disk.display_path(name), what: what.into() }
-}
-
-fn read(disk: &mut dyn Disk, name: &str) -> Result<Option<Vec<u8>>, QuorumError> {
-    disk.read(name).map_err(|source| QuorumError::Io { place: disk.display_path(name), source })
-}
-
-/// Decodes a file that consists of one record.
-fn read_single_record<T: for<'a> Deserialize<'a>>(disk: &mut dyn Disk, name: &str) -> Result<Option<T>, QuorumError> {
-    let Some(file) = read(disk, name)? else { return Ok(None) };
-    let content_range = record::content(&file, 0).filter(|range| range.end == file.len());
-    let value = content_range.and_then(|range| postcard::from_bytes(&file[range]).ok());
-    value.map(Some).ok_or_else(|| corruption_error(disk, name, "its checksum or its content is wrong"))
-}
-
-fn read_hard_state(node: NodeId, disk: &mut dyn Disk) -> Result<HardState, QuorumError> {
-    if let Some(hard_state) = read_single_record::<HardState>(disk, VOTE)? {
-        if hard_state.format != FORMAT && hard_state.log_protocol().is_none() {
-            return Err(corruption_error(disk, VOTE, "another version of the program wrote it"));
-        }
-        if hard_state.node != node {
-            return Err(QuorumError::OtherNode { place: disk.display_path(VOTE), node: hard_state.node });
-        }
-        return Ok(hard_state);
-    }
-    for name in [LOG, SNAPSHOT] {
-        if read(disk, name)?.is_some() {
-            return Err(corruption_error(disk, VOTE, format!("it is missing, although {name} exists")));
-        }
-    }
-    let hard_state = HardState { format: FORMAT, node, ..HardState::default() };
-    let written = encode(&hard_state).and_then(|record| disk.replace(VOTE, &record));
-    written.map_err(|source| QuorumError::Io { place: disk.display_path(VOTE), source })?;
-    Ok(hard_state)
-}
-
-fn read_snapshot(disk: &mut dyn Disk) -> Result<Option<SavedSnapshot>, QuorumError> {
-    let Some((format, meta, ledger)) = read_single_record::<(u32, SnapshotMeta, Vec<u8>)>(disk, SNAPSHOT)? else {
-        return Ok(None);
-    };
-    match format {
-        FORMAT => Ok(Some((meta, ledger))),
-        _ => Err(corruption_error(disk, SNAPSHOT, "another version of the program wrote it")),
-    }
-}
-
-fn read_log(disk: &mut dyn Disk, hard_state: &HardState) -> Result<CachedLog, QuorumError> {
-    let Some(file) = read(disk, LOG)? else {
-        if hard_state.acknowledged.is_some() {
-            return Err(corruption_error(disk, LOG, "it is missing"));
-        }
-        let header = encode(&LogHeader { format: FORMAT, purged: None });
-        let written = header.and_then(|header| disk.replace(LOG, &header).map(|()| header.len() as u64));
-        let len = written.map_err(|source| QuorumError::Io { place: disk.display_path(LOG), source })?;
-        return Ok(CachedLog { len, ..CachedLog::default() });
-    };
-    let header = record::content(&file, 0)
-        .and_then(|range| Some((range.end, postcard::from_bytes::<LogHeader>(&file[range]).ok()?)));
-    let Some((mut offset, header)) = header.filter(|(_, header)| header.format == FORMAT) else {
-        return Err(corruption_error(
-            disk,
-            LOG,
-            "its first record is wrong, or another version of the program wrote it",
-        ));
-    };
-    let mut entries = BTreeMap::new();
-    let mut next = header.purged.map_or(0, |id| id.index + 1);
-    while offset < file.len() {
-        let entry = record::content(&file, offset)
-            .and_then(|range| Some((range.end, postcard::from_bytes::<RaftEntry>(&file[range]).ok()?)))
-            .filter(|(_, entry)| entry.log_id.index == next);
-        let Some((end, entry)) = entry else { break };
-        entries.insert(next, (entry, offset as u64));
-        (offset, next) = (end, next + 1);
-    }
-    if hard_state.acknowledged.is_some_and(|end| next <= end) {
-        return Err(corruption_error(
-            disk,
-            LOG,
-            format!("entry {next} is missing or wrong, at byte {offset} of {}", file.len()),
-        ));
-    }
-    if offset < file.len() {
-        let place = disk.display_path(LOG);
-        tracing::warn!(
-            place,
-            at = offset,
-            len = file.len(),
-            "removed a record from the end of the log that was never acknowledged"
-        );
-        disk.truncate(LOG, offset as u64).map_err(|source| QuorumError::Io { place, source })?;
-    }
-    Ok(CachedLog { entries, purged: header.purged, len: offset as u64, has_stale_tail: false })
 }
 
 #[cfg(test)]

@@ -1,0 +1,280 @@
+//! `node entities`, which inspects, repairs and backs up the entities of a cluster.
+
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+use clap::{Args, Subcommand};
+use futures::TryStreamExt;
+use serde_json::{Value, json};
+use starling_actors::{admin_of, recover, restore};
+use starling_core::ids::NodeId;
+use starling_entities::{DeadLetter, Encoded, EntityAdmin, EntityOverview, StoredEntity};
+use starling_runtime::command::command_name;
+
+use super::connect::connect;
+use super::connection::ConnectionOptions;
+use super::table_format::{Align, sanitize, table};
+use super::{CliError, block_on, print, print_text};
+
+/// The options of `node entities`.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(super) struct EntitiesOptions {
+    #[command(subcommand)]
+    command: Option<EntitiesCommand>,
+
+    #[command(flatten)]
+    connection: ConnectionOptions,
+}
+
+#[derive(Debug, Subcommand)]
+enum EntitiesCommand {
+    /// List the keys of a type that have a state or a reminder, as a JSON string per line.
+    Keys(Connected<TypeArgument>),
+    /// Print the stored state of an entity as JSON, even if it does not load.
+    Show(Connected<EntityArguments>),
+    /// Delete the state and the reminders of an entity, even if it does not load.
+    Delete(Connected<EntityArguments>),
+    /// List the messages and reminders that are set aside, as a JSON object per line.
+    DeadLetters(Connected<NoArguments>),
+    /// Deliver a dead letter again.
+    Retry(Connected<LetterArgument>),
+    /// Delete a dead letter.
+    Discard(Connected<LetterArgument>),
+    /// Host a new version of a type although some nodes have an earlier one. This cannot be undone.
+    AcceptVersion(Connected<VersionArguments>),
+    /// Write a consistent backup of a running cluster to a file.
+    Backup(Connected<FileArgument>),
+    /// Make a new data directory from a backup. A node on it is the only voter of a new cluster.
+    Restore {
+        #[command(flatten)]
+        backup: FileArgument,
+        /// The new data directory.
+        #[arg(long, value_name = "DIRECTORY")]
+        data_dir: PathBuf,
+    },
+    /// Make a stopped node the only voter of a new cluster with its state, after most voters are lost for good.
+    Recover {
+        /// The node's data directory.
+        #[arg(long, value_name = "DIRECTORY")]
+        data_dir: PathBuf,
+    },
+}
+
+/// The arguments of a command for a running cluster.
+#[derive(Debug, Args)]
+struct Connected<T: Args> {
+    #[command(flatten)]
+    arguments: T,
+
+    #[command(flatten)]
+    connection: ConnectionOptions,
+}
+
+#[derive(Debug, Args)]
+struct NoArguments {}
+
+#[derive(Debug, Args)]
+struct TypeArgument {
+    /// The name of the entity type.
+    #[arg(value_name = "TYPE")]
+    type_name: String,
+}
+
+#[derive(Debug, Args)]
+struct EntityArguments {
+    #[command(flatten)]
+    of: TypeArgument,
+    /// The key of the entity.
+    key: String,
+}
+
+#[derive(Debug, Args)]
+struct VersionArguments {
+    #[command(flatten)]
+    of: TypeArgument,
+    /// The new version.
+    #[arg(value_name = "VERSION")]
+    number: u32,
+}
+
+#[derive(Debug, Args)]
+struct LetterArgument {
+    /// The id of the dead letter.
+    id: String,
+}
+
+#[derive(Debug, Args)]
+struct FileArgument {
+    /// The file of the backup.
+    file: PathBuf,
+}
+
+/// Runs `node entities`.
+pub(super) fn entities(options: &EntitiesOptions) -> Result<(), CliError> {
+    let Some(command) = &options.command else { return overview(&options.connection) };
+    match command {
+        EntitiesCommand::Keys(command) => command.run(async |admin, TypeArgument { type_name }| {
+            let mut keys = admin.keys(type_name);
+            while let Some(key) = keys.try_next().await? {
+                print(format_args!("{}", Value::from(key)))?;
+            }
+            Ok(())
+        }),
+        EntitiesCommand::Show(command) => command.run(async |admin, entity| {
+            let stored = admin.show(&entity.of.type_name, &entity.key).await?;
+            print(format_args!("{:#}", stored_json(stored.ok_or_else(|| entity.not_found())?)))
+        }),
+        EntitiesCommand::Delete(command) => command.run(async |admin, entity| {
+            admin.delete(&entity.of.type_name, &entity.key).await?.then_some(()).ok_or_else(|| entity.not_found())
+        }),
+        EntitiesCommand::DeadLetters(command) => command.run(async |admin, _| {
+            let mut letters = admin.dead_letters();
+            while let Some(letter) = letters.try_next().await? {
+                print(format_args!("{}", letter_json(letter)))?;
+            }
+            Ok(())
+        }),
+        EntitiesCommand::Retry(command) => {
+            command.run(async |admin, letter| letter.found(admin.retry(&letter.id).await?))
+        }
+        EntitiesCommand::Discard(command) => {
+            command.run(async |admin, letter| letter.found(admin.discard(&letter.id).await?))
+        }
+        EntitiesCommand::AcceptVersion(command) => {
+            command.run(async |admin, version| Ok(admin.accept_version(&version.of.type_name, version.number).await?))
+        }
+        EntitiesCommand::Backup(command) => command.run(async |admin, FileArgument { file }| {
+            let bytes = bytesize::ByteSize(admin.backup(file).await?);
+            print(format_args!("wrote {bytes} to {}", file.display()))
+        }),
+        EntitiesCommand::Restore { backup, data_dir } => {
+            print_next_steps(restore(&backup.file, data_dir).map(|()| data_dir)?)
+        }
+        EntitiesCommand::Recover { data_dir } => print_next_steps(recover(data_dir).map(|()| data_dir)?),
+    }
+}
+
+impl<T: Args> Connected<T> {
+    fn run(&self, command: impl AsyncFnOnce(EntityAdmin, &T) -> Result<(), CliError>) -> Result<(), CliError> {
+        block_on(async {
+            let cluster = connect(&self.connection).await?;
+            let outcome = command(admin_of(&cluster), &self.arguments).await;
+            cluster.shutdown().await;
+            outcome
+        })
+    }
+}
+
+impl EntityArguments {
+    fn not_found(&self) -> CliError {
+        CliError::NoSuchEntity(
+            format!("nothing is stored for {} {:?}", sanitize(&self.of.type_name), self.key),
+            "keys TYPE",
+        )
+    }
+}
+
+impl LetterArgument {
+    fn found(&self, is_found: bool) -> Result<(), CliError> {
+        is_found
+            .then_some(())
+            .ok_or_else(|| CliError::NoSuchEntity(format!("there is no dead letter {:?}", self.id), "dead-letters"))
+    }
+}
+
+fn print_next_steps(data_dir: &std::path::Path) -> Result<(), CliError> {
+    print(format_args!(
+        "{} has the only voter of a new cluster: start a node on it, and let the others join with empty directories",
+        data_dir.display()
+    ))
+}
+
+fn overview(connection: &ConnectionOptions) -> Result<(), CliError> {
+    block_on(async {
+        let cluster = connect(connection).await?;
+        let overview = admin_of(&cluster).overview().await;
+        let name = |node| cluster.mesh().member(node).map_or_else(|| node.to_string(), |member| member.info.name);
+        let text = overview.map(|overview| format_overview(&overview, name));
+        cluster.shutdown().await;
+        print_text(&text?)
+    })
+}
+
+fn format_overview(overview: &EntityOverview, name_of: impl Fn(NodeId) -> String) -> String {
+    use Align::{Left, Right};
+    let (mut rows, mut notes) = (Vec::new(), String::new());
+    for entity_type in &overview.types {
+        let name = &entity_type.name;
+        for host in &entity_type.hosts {
+            let counts = host
+                .load
+                .map(|load| [load.shards, load.active, load.handled, load.failed, load.stuck].map(|it| it.to_string()));
+            let [shards, active, handled, failed, stuck] =
+                counts.unwrap_or_else(|| ["absent", "", "", "", ""].map(str::to_owned));
+            let version = if host.version == 0 { "volatile".to_owned() } else { host.version.to_string() };
+            rows.push([name.clone(), name_of(host.node), version, shards, active, handled, failed, stuck]);
+        }
+        if entity_type.hosts.is_empty() {
+            notes +=
+                &format!("no node hosts {:?}, whose states have version {} or earlier\n", name, entity_type.version);
+        }
+        if let Some(latest) =
+            entity_type.hosts.iter().map(|host| host.version).max().filter(|latest| *latest > entity_type.version)
+        {
+            notes += &format!(
+                "version {latest} of {name:?} is hosted once all its nodes have it, or after `{} entities accept-version`\n",
+                command_name()
+            );
+        }
+    }
+    let columns = [
+        ("TYPE", Left),
+        ("NODE", Left),
+        ("VERSION", Right),
+        ("SHARDS", Right),
+        ("ACTIVE", Right),
+        ("HANDLED", Right),
+        ("FAILED", Right),
+        ("STUCK", Right),
+    ];
+    let hosts = if rows.is_empty() { "no node hosts entities\n".to_owned() } else { table(columns, &rows) };
+    let [table_size, log_size] = [overview.table_bytes, overview.log_bytes].map(bytesize::ByteSize);
+    let (posts, letters) = (overview.undelivered_posts, overview.dead_letters);
+    format!(
+        "{hosts}\n{notes}undelivered posts: {posts}; dead letters: {letters}; table: {table_size}; log: {log_size}\n"
+    )
+}
+
+fn stored_json(stored: StoredEntity) -> Value {
+    let reminders: Vec<Value> =
+        stored.reminders.iter().map(|(name, due)| json!({ "name": name, "due": time_text(*due) })).collect();
+    let (version, state) = stored.state.unzip();
+    json!({ "version": version, "state": state.as_ref().map(to_json), "reminders": reminders })
+}
+
+fn letter_json(letter: DeadLetter) -> Value {
+    json!({
+        "id": letter.id,
+        "type": letter.type_name,
+        "key": letter.key,
+        "name": letter.name,
+        "message": letter.message.as_ref().map(to_json),
+        "reason": letter.reason,
+        "time": time_text(letter.time),
+    })
+}
+
+/// JSON cannot express all of CBOR, such as a map whose keys are lists.
+fn to_json(encoded: &Encoded) -> Value {
+    let value = encoded.decode::<ciborium::Value>().ok().and_then(|value| serde_json::to_value(value).ok());
+    value.unwrap_or_else(
+        || json!({ "cbor": encoded.as_bytes().iter().map(|byte| format!("{byte:02x}")).collect::<String>() }),
+    )
+}
+
+fn time_text(time: SystemTime) -> String {
+    // It has no form for later years.
+    let latest = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(253_402_300_799);
+    humantime::format_rfc3339_seconds(time.min(latest)).to_string()
+}

@@ -1,0 +1,57 @@
+//! The messages of an operator's connection to the leader. It has one request, and a backup has many responses.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use starling_core::protocol::EntityOverview;
+use starling_quorum::TableWrite;
+
+use crate::ids::{EntityId, MessageId};
+use crate::mail::StoredDeadLetter;
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum AdminRequest {
+    Overview,
+    /// Asks for the keys of a type after this one. After the empty key, it asks for that one too.
+    Keys(EntityId),
+    Show(EntityId),
+    Delete(EntityId),
+    DeadLetters {
+        after: MessageId,
+    },
+    RemoveDeadLetter {
+        id: MessageId,
+        must_retry: bool,
+    },
+    AcceptVersion {
+        type_name: String,
+        version: u32,
+    },
+    Backup,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum AdminResponse {
+    Overview(EntityOverview),
+    /// A page, and the key after which more may follow.
+    Keys(Vec<String>, Option<String>),
+    Record(Option<Bytes>),
+    /// False if there was nothing to change.
+    Done(bool),
+    /// A page, and the id after which more may follow.
+    DeadLetters(Vec<(MessageId, StoredDeadLetter)>, Option<MessageId>),
+    Backup(BackupPart),
+}
+
+/// The reason why the leader has not carried out a request.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Refusal(pub(crate) String);
+
+/// A part of a backup, as it is sent and stored.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum BackupPart {
+    /// Rows, which replace those of earlier parts.
+    Rows(Vec<TableWrite>),
+    /// The next chunk of the encoded ledger.
+    Ledger(Bytes),
+    End,
+}

@@ -1,0 +1,163 @@
+//! The leader's side of [mail](crate::mail): it numbers and counts the rows, reads inboxes, and wakes their entities.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_quorum::{Quorum, Row, TableError, TableWrite};
+use tokio::time::sleep;
+
+use super::Coordinator;
+use crate::ids::{EntityId, Epoch, MessageId};
+use crate::mail::{
+    COUNTS_KEY, INBOXES, LETTERS_MAX, MailChange, MailCounts, Post, dead_letter_key, encode_row, id_in, inbox_key,
+    parse_inbox_key,
+};
+use crate::wire::{FromCoordinator, InboxPage, MailState};
+
+/// The interval at which entities with posts are woken again.
+const SCAN_INTERVAL: Duration = Duration::from_millis(500);
+/// The size of the rows that are read at a time, and the largest number of posts in a page.
+const PAGE_BYTES: usize = 64 * 1024;
+const PAGE_POSTS_MAX: usize = 64;
+
+/// The mail of one term.
+pub(super) struct PostOffice {
+    last_id: MessageId,
+    /// `None` until all nodes speak protocol 12.
+    counts: Option<MailCounts>,
+    /// The counts in the table.
+    stored_counts: Option<MailCounts>,
+    /// The receivers of the posts that are being committed.
+    receivers: HashSet<EntityId>,
+}
+
+impl PostOffice {
+    pub(super) fn new(term: u64) -> PostOffice {
+        let last_id = MessageId { sender: term, sequence: 0 };
+        PostOffice { last_id, counts: None, stored_counts: None, receivers: HashSet::new() }
+    }
+
+    pub(super) fn load(&mut self, row: &[u8]) {
+        self.stored_counts = postcard::from_bytes(row).ok();
+        self.counts = self.stored_counts;
+    }
+
+    /// Allows posts, since all nodes speak protocol 12.
+    pub(super) fn open(&mut self) {
+        self.counts.get_or_insert_default();
+    }
+
+    pub(super) fn counts(&self) -> MailCounts {
+        self.counts.unwrap_or_default()
+    }
+
+    pub(super) fn state(&self) -> MailState {
+        match self.counts {
+            None => MailState::Unsupported,
+            Some(counts) if counts.posts + counts.dead_letters >= LETTERS_MAX => MailState::Full,
+            Some(_) => MailState::Open,
+        }
+    }
+
+    /// The write for a change of the entity with this type and key. `epoch` is the latest one.
+    pub(super) fn write(&mut self, (type_name, key): (&str, &str), change: &MailChange, epoch: Epoch) -> TableWrite {
+        let counts = self.counts.get_or_insert_default();
+        self.last_id.sequence += 1;
+        match change {
+            MailChange::Post(receiver, content) => {
+                counts.posts += 1;
+                self.receivers.insert(receiver.clone());
+                let post = Post { content: content.clone(), stored_in: epoch };
+                (inbox_key(&receiver.type_name, &receiver.key, self.last_id), encode_row(&post))
+            }
+            MailChange::Consume(id) => {
+                counts.posts = counts.posts.saturating_sub(1);
+                (inbox_key(type_name, key, *id), None)
+            }
+            MailChange::SetAside(letter) => {
+                counts.dead_letters += 1;
+                (dead_letter_key(self.last_id), encode_row(letter))
+            }
+        }
+    }
+
+    /// The write that removes a dead letter, which must exist.
+    pub(super) fn remove_dead_letter(&mut self, id: MessageId) -> TableWrite {
+        let counts = self.counts.get_or_insert_default();
+        counts.dead_letters = counts.dead_letters.saturating_sub(1);
+        (dead_letter_key(id), None)
+    }
+
+    pub(super) fn has_changes(&self) -> bool {
+        self.counts != self.stored_counts
+    }
+
+    /// The write of the counts, if they have changed.
+    pub(super) fn take_write(&mut self) -> Option<TableWrite> {
+        let counts = self.counts.filter(|_| self.has_changes())?;
+        self.stored_counts = Some(counts);
+        Some((Bytes::from_static(COUNTS_KEY), encode_row(&counts)))
+    }
+
+    /// The entities that have got posts since the last call.
+    pub(super) fn take_receivers(&mut self) -> HashSet<EntityId> {
+        std::mem::take(&mut self.receivers)
+    }
+}
+
+/// A page of rows between two keys, which is empty only if there are none. Deleted rows can fill a page of the table.
+pub(crate) async fn first_rows(
+    quorum: &Quorum,
+    mut after: Bytes,
+    end: Bytes,
+) -> Result<(Vec<Row>, Option<Bytes>), TableError> {
+    loop {
+        match quorum.scan_table(after, end.clone(), PAGE_BYTES).await? {
+            (rows, Some(limit)) if rows.is_empty() => after = limit,
+            page => return Ok(page),
+        }
+    }
+}
+
+/// The first posts of an entity after an id. After an error the page is empty, and the entity is woken again.
+pub(super) async fn read_inbox(quorum: &Quorum, type_name: &str, key: &str, after: MessageId) -> InboxPage {
+    let (after, end) = (inbox_key(type_name, key, after), inbox_key(type_name, key, MessageId::MAX));
+    let scanned = first_rows(quorum, after, end).await;
+    let (rows, limit) = scanned.inspect_err(|error| tracing::error!(%error, "posts are delayed")).unwrap_or_default();
+    let decode = |(key, value): &(Bytes, Bytes)| Some((id_in(key)?, postcard::from_bytes(value).ok()?));
+    let posts: Vec<_> = rows.iter().take(PAGE_POSTS_MAX).map_while(decode).collect();
+    let has_more = (limit.is_some() || rows.len() > PAGE_POSTS_MAX) && !posts.is_empty();
+    InboxPage { posts, has_more }
+}
+
+/// Wakes the entities that have posts, in case their shards have moved. Never returns.
+pub(super) async fn run(coordinator: &Coordinator) {
+    loop {
+        sleep(SCAN_INTERVAL).await;
+        let mut after =
+            Some(Bytes::from_static(INBOXES.0)).filter(|_| coordinator.state.lock().mail.counts().posts > 0);
+        while let Some(start) = after.take()
+            && let Ok((rows, limit)) =
+                coordinator.quorum.scan_table(start, Bytes::from_static(INBOXES.1), PAGE_BYTES).await
+        {
+            let mut receivers: Vec<EntityId> = rows.iter().filter_map(|(key, _)| parse_inbox_key(key)).collect();
+            receivers.dedup();
+            // The rest of the last inbox is skipped.
+            let last_end = receivers.last().map(|last| inbox_key(&last.type_name, &last.key, MessageId::MAX));
+            after = limit.map(|limit| limit.max(last_end.unwrap_or_default()));
+            coordinator.state.lock().wake_receivers(receivers);
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+}
+
+impl super::State {
+    pub(super) fn wake_receivers(&self, receivers: impl IntoIterator<Item = EntityId>) {
+        for entity in receivers {
+            if let Some(peer) = self.owner_of(&entity).filter(|peer| peer.knows_mail) {
+                peer.outbox.push(&FromCoordinator::Mail(entity));
+            }
+        }
+    }
+}

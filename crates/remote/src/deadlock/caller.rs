@@ -1,0 +1,210 @@
+//! Knows which handler runs on this thread, and so what a wait blocks.
+//!
+//! The futures of `ResponseFuture`, `ResponseActFuture` and `Response` are polled in the [scope](RunningHandler::scope)
+//! of their handler. Other responses keep theirs private, and run them in the actor's task. So a wait in that task counts
+//! for all such handlers of the actor. A wait in a task that a handler has spawned counts for none.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, HashMap};
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{self, Poll};
+use std::time::{Duration, Instant};
+
+use actix::{Actor, ActorFuture, ResponseActFuture};
+use parking_lot::Mutex;
+use slab::Slab;
+use starling_core::ids::NodeId;
+use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::task::{Id as TaskId, try_id};
+
+pub(crate) use super::graph::Origin;
+use super::{Blocked, Wait};
+use crate::hosted::{ActorTable, HostedActor, HostedStatus};
+use crate::wire::ActorId;
+
+/// The time for which an actor must take no message to count as blocked by a future in its context.
+const STALL_TIMEOUT: Duration = Duration::from_millis(250);
+
+thread_local! {
+    static HANDLER: Cell<Option<RunningHandler>> = const { Cell::new(None) };
+    static HAS_ACTORS: Cell<bool> = const { Cell::new(false) };
+}
+
+/// An asynchronous handler whose future has not ended.
+#[derive(Clone, Copy)]
+pub(crate) struct RunningHandler {
+    actor: (NodeId, ActorId),
+    origin: Origin,
+    /// The task of the actor, if the handler [counts as the actor itself](is_called_by).
+    task: Option<TaskId>,
+    /// The last actor for which a wait of this handler was broken.
+    cycle_with: Option<ActorId>,
+}
+
+impl RunningHandler {
+    pub(crate) fn new(actor: (NodeId, ActorId), origin: Origin, task: Option<TaskId>) -> RunningHandler {
+        RunningHandler { actor, origin, task, cycle_with: None }
+    }
+
+    /// Runs a future as a part of this handler.
+    pub(crate) async fn scope<F: Future>(mut self, future: F) -> F::Output {
+        let mut future = pin!(future);
+        poll_fn(|task| self.enter(|| future.as_mut().poll(task))).await
+    }
+
+    /// As [`scope`](RunningHandler::scope), for a future in the actor's context.
+    pub(crate) fn scope_in_context<A: Actor, T: 'static>(
+        self,
+        future: ResponseActFuture<A, T>,
+    ) -> ResponseActFuture<A, T> {
+        Box::pin(ScopedActorFuture { handler: self, future })
+    }
+
+    fn enter<T>(&mut self, poll: impl FnOnce() -> T) -> T {
+        struct Exit<'a>(&'a mut RunningHandler, Option<RunningHandler>);
+        impl Drop for Exit<'_> {
+            fn drop(&mut self) {
+                *self.0 = HANDLER.replace(self.1).unwrap_or(*self.0);
+            }
+        }
+        let outer = HANDLER.replace(Some(*self));
+        let _exit = Exit(self, outer);
+        poll()
+    }
+}
+
+struct ScopedActorFuture<A, T> {
+    handler: RunningHandler,
+    future: ResponseActFuture<A, T>,
+}
+
+impl<A: Actor, T> ActorFuture<A> for ScopedActorFuture<A, T> {
+    type Output = T;
+
+    fn poll(self: Pin<&mut Self>, actor: &mut A, context: &mut A::Context, task: &mut task::Context<'_>) -> Poll<T> {
+        let ScopedActorFuture { handler, future } = self.get_mut();
+        handler.enter(|| future.as_mut().poll(actor, context, task))
+    }
+}
+
+/// Records that the current task is that of this actor.
+pub(crate) fn note_actor_task(actor: &HostedStatus) {
+    actor.task.get_or_init(try_id);
+    HAS_ACTORS.set(true);
+}
+
+/// Returns whether the caller runs in the actor's context, or in a `ResponseFuture` of one of its handlers. Such a
+/// caller must not wait for the actor's asynchronous handlers, since it may be one of them.
+pub(crate) fn is_called_by(actor: &HostedStatus) -> bool {
+    let caller = HANDLER.get().and_then(|handler| handler.task).or_else(try_id);
+    caller.is_some() && actor.task.get() == Some(&caller)
+}
+
+pub(super) fn note_cycle_with(actor: ActorId) {
+    HANDLER.set(HANDLER.get().map(|handler| RunningHandler { cycle_with: Some(actor), ..handler }));
+}
+
+pub(super) fn is_in_cycle_with(actor: ActorId) -> bool {
+    HANDLER.get().is_some_and(|handler| handler.cycle_with == Some(actor))
+}
+
+/// The code that waits.
+#[derive(Clone, Copy)]
+pub(super) enum Caller {
+    Handler((NodeId, ActorId), Origin),
+    /// A task on a thread of actors, which may be the task of one.
+    Task(TaskId),
+}
+
+impl Caller {
+    /// `None` if no handler can be waiting.
+    pub(super) fn current() -> Option<Caller> {
+        match HANDLER.get() {
+            Some(handler) => Some(Caller::Handler(handler.actor, handler.origin)),
+            None if HAS_ACTORS.get() => try_id().map(Caller::Task),
+            None => None,
+        }
+    }
+}
+
+/// What a wait in an actor's own task may block.
+#[derive(Default)]
+pub(crate) struct ActorTask {
+    /// The running handlers with private futures.
+    handlers: Arc<Mutex<Slab<Origin>>>,
+    probe: Mutex<Option<MailboxProbe>>,
+}
+
+/// A barrier in the mailbox, with the number of handled messages at that time.
+struct MailboxProbe {
+    passed: oneshot::Receiver<()>,
+    handled: u64,
+    since: Instant,
+}
+
+/// Counts a handler in its [`ActorTask`] until it is dropped.
+pub(crate) struct PrivateHandler(Arc<Mutex<Slab<Origin>>>, usize);
+
+impl Drop for PrivateHandler {
+    fn drop(&mut self) {
+        self.0.lock().remove(self.1);
+    }
+}
+
+impl ActorTask {
+    pub(crate) fn add_handler(&self, origin: Origin) -> PrivateHandler {
+        PrivateHandler(Arc::clone(&self.handlers), self.handlers.lock().insert(origin))
+    }
+
+    /// The earliest handler of each sender, since a flush that waits for a later one waits for that one too.
+    fn earliest_handlers(&self) -> Vec<Origin> {
+        let mut earliest: BTreeMap<Origin, Origin> = BTreeMap::new();
+        for (_, origin) in &*self.handlers.lock() {
+            let first = earliest.entry(origin.in_first_batch()).or_insert(*origin);
+            *first = (*origin).min(*first);
+        }
+        earliest.into_values().collect()
+    }
+
+    /// Returns whether the actor has taken no message for a while, as in `Context::wait`.
+    fn is_stalled(&self, actor: &HostedActor) -> bool {
+        let (mut probe, handled) = (self.probe.lock(), actor.status.stats.handled());
+        if let Some(probe) = &mut *probe
+            && probe.passed.try_recv() == Err(TryRecvError::Empty)
+        {
+            if std::mem::replace(&mut probe.handled, handled) != handled {
+                probe.since = Instant::now();
+            }
+            return probe.since.elapsed() >= STALL_TIMEOUT;
+        }
+        *probe = Some(MailboxProbe { passed: actor.send_barrier(), handled, since: Instant::now() });
+        false
+    }
+}
+
+/// Pairs each wait with everything that it blocks.
+pub(super) fn attribute(table: &ActorTable, waits: Vec<(Caller, Wait)>) -> Vec<(Blocked, Wait)> {
+    let (mut report, mut by_task) = (Vec::new(), HashMap::<TaskId, Vec<Wait>>::new());
+    for (caller, wait) in waits {
+        match caller {
+            Caller::Handler(actor, origin) => report.push((Blocked::Handler(actor, origin), wait)),
+            Caller::Task(task) => by_task.entry(task).or_default().push(wait),
+        }
+    }
+    if by_task.is_empty() {
+        return report;
+    }
+    for actor in table.all() {
+        let Some(waits) = actor.status.task.get().and_then(|task| by_task.get(&(*task)?)) else { continue };
+        let task = &actor.status.actor_task;
+        let handlers =
+            task.earliest_handlers().into_iter().map(|origin| Blocked::Handler((actor.status.node, actor.id), origin));
+        for blocked in handlers.chain(task.is_stalled(&actor).then_some(Blocked::Mailbox(actor.id))) {
+            report.extend(waits.iter().map(|wait| (blocked, *wait)));
+        }
+    }
+    report
+}
