@@ -291,7 +291,7 @@ ROTATING = [
         needs=FULL,
         locks=("dpkg",),
         turn=1,
-        paths=("deploy/check/mpi", "python/starling/_servers", "python/tests/real_mpi.py"),
+        paths=("deploy/check/mpi", "python/starling/_clusters/servers", "python/tests/real_mpi.py"),
     ),
     Step(
         "portable",

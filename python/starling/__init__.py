@@ -68,13 +68,13 @@ _pickle_names.install()
 # Workers import this package, and need none of these.
 _IMPORTED_ON_USE = {
     **{f"{name}Cluster": "starling.batch" for name in ("HTCondor", "LSF", "Moab", "OAR", "PBS", "SGE", "SLURM")},
-    "Nanny": "starling._servers.nanny",
+    "Nanny": "starling._clusters.servers.nanny",
     "SSHCluster": "starling.ssh_cluster",
     **dict.fromkeys(("SpecCluster", "SubprocessCluster"), "starling.spec"),
 }
 
 if TYPE_CHECKING:
-    from starling._servers.nanny import Nanny
+    from starling._clusters.servers.nanny import Nanny
     from starling.batch import (
         HTCondorCluster,
         LSFCluster,

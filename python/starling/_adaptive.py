@@ -7,9 +7,9 @@ import warnings
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
+from starling._clusters.deploy.scaler import UNBOUNDED, Policy
 from starling._core import event_loop
 from starling._core.durations import seconds
-from starling._deploy.scaler import UNBOUNDED, Policy
 from starling._distributed.refused import MEMBERS, no_attribute
 from starling._settings import config
 

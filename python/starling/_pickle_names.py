@@ -17,7 +17,7 @@ _MOVED: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
     "_asking": ("_core.rpc", ()),
     "_async": ("asynchronous", ()),
     "_calls": ("_protocol.call_format", ("_input", "_input_list")),
-    "_companion": ("_deploy.companion", ()),
+    "_companion": ("_clusters.deploy.companion", ()),
     "_datasets": ("datasets", ("_future",)),
     "_exceptions": ("_protocol.exception_pickles", ("_assemble",)),
     "_executor": ("executor", ()),
@@ -56,8 +56,8 @@ _MOVED: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
     "_client.assignable": ("_core.assignable", ()),
     "_client.base": ("_core.client_base", ()),
     "_client.cluster_methods": ("_client.methods.cluster", ()),
-    "_client.companion": ("_deploy.companion", ()),
-    "_client.connecting": ("_deploy.connecting", ()),
+    "_client.companion": ("_clusters.deploy.companion", ()),
+    "_client.connecting": ("_clusters.deploy.connecting", ()),
     "_client.dashboard": ("_diagnostics.dashboard", ()),
     "_client.displays": ("_diagnostics.displays", ()),
     "_client.event_loop": ("_core.event_loop", ("in_thread",)),
@@ -72,9 +72,9 @@ _MOVED: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
     "_client.parameters": ("_sql.parameters", ()),
     "_client.plain_results": ("_core.plain_results", ()),
     "_client.plugin_methods": ("_client.methods.plugins", ()),
-    "_client.program": ("_deploy.program", ()),
+    "_client.program": ("_clusters.deploy.program", ()),
     "_client.questions": ("_core.rpc", ()),
-    "_client.scaler": ("_deploy.scaler", ()),
+    "_client.scaler": ("_clusters.deploy.scaler", ()),
     "_client.session": ("_core.session", ()),
     "_client.shared_values": ("_shared_values", ("Replaced",)),
     "_client.stalls": ("_diagnostics.stalls", ()),
@@ -91,8 +91,16 @@ _MOVED: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
 }
 """Maps each old module name to the current module, and to the members pickled under the old name. Never remove a
 row."""
-_MOVED_WITH_DASK: Final = {"_dask_hooks.exchanges.layers": ("_shuffle.layers", ("_ExchangeLayer", "_annotate"))}
-"""The same for modules that import Dask. They are imported when a pickle needs them, and rename their own members."""
+_MOVED_ON_USE: Final = {
+    "_dask_hooks.exchanges.layers": ("_shuffle.layers", ("_ExchangeLayer", "_annotate")),
+    "_servers.nanny": ("_clusters.servers.nanny", ("Nanny",)),
+    "_spec.cluster": ("_clusters.spec.cluster", ("SpecCluster", "close_clusters")),
+    "_spec.local": ("_clusters.spec.local", ("SubprocessCluster",)),
+    "_spec.process": ("_clusters.spec.process", ("ProcessInterface",)),
+    "_spec.specs": ("_clusters.spec.specs", ("init_spec", "run_spec")),
+}
+"""The same for modules that the package does not import. They are imported when a pickle needs them, and rename those
+of their members that are sent."""
 
 
 def _load_member(name: str, members: tuple[str, ...], member: str) -> object:
@@ -102,11 +110,11 @@ def _load_member(name: str, members: tuple[str, ...], member: str) -> object:
 
 
 def install() -> None:
-    """Registers the old names in `sys.modules`. The package imports these modules anyway, so this is free."""
+    """Registers the old names in `sys.modules`. This imports no module that the package does not need."""
     for pickled_name, (name, members) in _MOVED.items():
         module = sys.modules[f"starling.{pickled_name}"] = importlib.import_module(f"starling.{name}")
         for member in members:
             getattr(module, member).__module__ = f"starling.{pickled_name}"
-    for pickled_name, row in _MOVED_WITH_DASK.items():
+    for pickled_name, row in _MOVED_ON_USE.items():
         module = sys.modules[f"starling.{pickled_name}"] = types.ModuleType(f"starling.{pickled_name}")
         vars(module)["__getattr__"] = functools.partial(_load_member, *row)

@@ -1,4 +1,4 @@
-"""The life cycle that `Scheduler`, `Worker` and `Nanny` share. `_servers/` has the nodes that they control."""
+"""The life cycle that `Scheduler`, `Worker` and `Nanny` share. `_clusters/servers/` has the nodes that they control."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from starling._core import event_loop
 
 if TYPE_CHECKING:
-    from starling._servers.node import Node
+    from starling._clusters.servers.node import Node
 
 _Server = TypeVar("_Server", bound="Server")
 
@@ -29,7 +29,7 @@ class Server:
 
     def _create_node(self, module: str, options: dict[str, Any]) -> None:
         # The nodes need the client, which imports this module. The processes of tasks never need them.
-        self._node = importlib.import_module(f"starling._servers.{module}").create(self, options)
+        self._node = importlib.import_module(f"starling._clusters.servers.{module}").create(self, options)
 
     def _require_node(self) -> Node:
         if self._node is None:

@@ -27,6 +27,8 @@ from starling._client.methods.state import StateMethods
 from starling._client.methods.submit import _argument as _argument
 from starling._client.scheduler_proxy import SchedulerProxy
 from starling._client.user_code import CodeOptions
+from starling._clusters.deploy import connecting
+from starling._clusters.deploy.companion import Companion, startup_hooks
 from starling._core import addresses, event_loop, open_clients, task_context, thread_context
 from starling._core.assignable import assignable_property
 from starling._core.durations import seconds
@@ -34,8 +36,6 @@ from starling._core.event_loop import awaitable
 from starling._core.key_scope import PrivateKeyScope
 from starling._core.session import Session
 from starling._dask_hooks import dask_config
-from starling._deploy import connecting
-from starling._deploy.companion import Companion, startup_hooks
 from starling._diagnostics import displays, stalls
 from starling._diagnostics.events import Subscriptions
 from starling._distributed.refused import no_attribute

@@ -22,13 +22,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from starling import errors
 from starling._adaptive import Adaptive as Adaptive
+from starling._clusters.deploy.companion import Companion
+from starling._clusters.deploy.scaler import UNBOUNDED, JobScaler, Policy
 from starling._core import event_loop, open_clients, thread_context
 from starling._core.durations import deadline, seconds
 from starling._core.event_loop import awaitable
 from starling._core.session import RpcRequest
 from starling._core.sizes import parse_bytes as parse_bytes
-from starling._deploy.companion import Companion
-from starling._deploy.scaler import UNBOUNDED, Policy, Scaler
 from starling._diagnostics import dashboard, displays, node_logs, scheduler_info, stalls
 from starling._distributed.refused import no_attribute
 from starling._distributed.utils import Log, Logs
@@ -145,7 +145,7 @@ class Cluster:
         self._join_address: str = join or self._companion.session.rpc("scheduler")["address"].removeprefix("tcp://")
         self._secret_file: str = os.fspath(secret_file or hosted.get("secret_file") or "")
         threads = self._threads_per_worker
-        self._scaler = Scaler(self, *self._first_jobs(), threads and threads * workers_per_job)
+        self._scaler = JobScaler(self, *self._first_jobs(), threads and threads * workers_per_job)
         _open.add(self)
         if self._started is not None:
             scheduler_info.announce_start(self._companion.session, self._started)
@@ -340,12 +340,16 @@ class Cluster:
     def scheduler(self) -> Any:
         """A :class:`Scheduler` with the `address` and the `workers`. Its plugins run in this program."""
         # That module needs the client, which imports this one.
-        return importlib.import_module("starling._servers.scheduler").of_cluster(self)
+        return importlib.import_module("starling._clusters.servers.scheduler").of_cluster(self)
 
     @functools.cached_property
     def scheduler_comm(self) -> Any:
         """The same as :attr:`Client.scheduler`."""
-        return importlib.import_module("starling._servers.node").internal_client(self._companion.session).scheduler
+        return (
+            importlib.import_module("starling._clusters.servers.node")
+            .internal_client(self._companion.session)
+            .scheduler
+        )
 
     @property
     def dashboard_link(self) -> str | None:

@@ -18,11 +18,11 @@ from collections.abc import Sequence
 from typing import Final
 
 from starling import errors
+from starling._clusters.deploy import command_line, job_files
+from starling._clusters.deploy.command_line import CommandLine, NodeOptions
+from starling._clusters.deploy.companion import find_binary
+from starling._clusters.deploy.program import LOCAL_DIRECTORY
 from starling._core.addresses import DEFAULT_PORT, is_ticket
-from starling._deploy import command_line, job_files
-from starling._deploy.command_line import CommandLine, NodeOptions
-from starling._deploy.companion import find_binary
-from starling._deploy.program import LOCAL_DIRECTORY
 from starling._settings import config, nodes
 from starling.plugins._preload import Preload
 

@@ -16,14 +16,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from starling import _os
+from starling._clusters.deploy import connecting, program
+from starling._clusters.deploy.companion import Companion
+from starling._clusters.deploy.devices import Devices, device_arguments
+from starling._clusters.deploy.program import LOCAL_DIRECTORY as LOCAL_DIRECTORY
+from starling._clusters.deploy.program import Program
 from starling._core import open_clients
 from starling._core.event_loop import awaitable, blocking
 from starling._dask_hooks import dask_config
-from starling._deploy import connecting, program
-from starling._deploy.companion import Companion
-from starling._deploy.devices import Devices, device_arguments
-from starling._deploy.program import LOCAL_DIRECTORY as LOCAL_DIRECTORY
-from starling._deploy.program import Program
 from starling._settings import config, keywords
 from starling._worker.threads import ThreadHost
 from starling.cluster import Cluster, Job
@@ -117,7 +117,7 @@ class LocalCluster(Cluster):
             worker_class is None or keywords.is_plain_worker_class(worker_class)
         ):
             # That module derives a class from this one.
-            cls = importlib.import_module("starling._spec.local").variant_of(cls)
+            cls = importlib.import_module("starling._clusters.spec.local").variant_of(cls)
         return super().__new__(cls)
 
     def __init__(

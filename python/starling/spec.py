@@ -10,11 +10,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from starling._clusters.spec.cluster import SpecCluster, close_clusters
+from starling._clusters.spec.local import SubprocessCluster
+from starling._clusters.spec.process import ProcessInterface
+from starling._clusters.spec.specs import init_spec, run_spec
 from starling._distributed import as_distributed
-from starling._spec.cluster import SpecCluster, close_clusters
-from starling._spec.local import SubprocessCluster
-from starling._spec.process import ProcessInterface
-from starling._spec.specs import init_spec, run_spec
 
 __all__ = ["ProcessInterface", "SpecCluster", "SubprocessCluster", "close_clusters", "init_spec", "main", "run_spec"]
 

@@ -12,11 +12,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from starling._clusters.deploy.command_line import WORKER_ENVIRONMENT
+from starling._clusters.deploy.remote_clusters import SchedulerOptions, refuse_certificates, write_secret
+from starling._clusters.deploy.ssh import Host, RemoteNode, logger
 from starling._core.durations import deadline, seconds
 from starling._core.event_loop import awaitable, blocking
-from starling._deploy.command_line import WORKER_ENVIRONMENT
-from starling._deploy.remote_clusters import SchedulerOptions, refuse_certificates, write_secret
-from starling._deploy.ssh import Host, RemoteNode, logger
 from starling._settings import export, keywords
 from starling.cluster import Cluster, parse_bytes
 

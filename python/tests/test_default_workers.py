@@ -15,7 +15,7 @@ import pytest
 from waiting import is_running, until
 
 from starling import Client, LocalCluster, _os, get_client, local_cluster, wait
-from starling._deploy.companion import Companion
+from starling._clusters.deploy.companion import Companion
 
 pytestmark = pytest.mark.full_program
 

@@ -14,9 +14,9 @@ import pytest
 from test_servers import HERE, private_home  # noqa: F401
 
 from starling import Scheduler, Worker
+from starling._clusters.deploy import connecting
+from starling._clusters.servers import shutdown, worker
 from starling._core.session import Session
-from starling._deploy import connecting
-from starling._servers import shutdown, worker
 
 ENVIRONMENT = {"PYTHONPATH": str(Path(__file__).parent.parent)}
 NO_THREADS_AT_EXIT = """

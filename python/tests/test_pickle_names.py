@@ -52,9 +52,12 @@ OTHERS = {
     "_query": ("Query",),
     "_session": ("Failure",),
     "client": ("LocalCluster",),
+    "_servers.nanny": ("Nanny",),
+    "_spec.cluster": ("SpecCluster",),
+    "_spec.process": ("ProcessInterface",),
     "worker": ("get_worker", "main"),
 }
-"""Further names of that release, which a function of a user may refer to."""
+"""Further names of earlier releases, which a function of a user may refer to."""
 SENT_IN_PROTOCOL_10 = {
     "_client.addresses": ("get_address_host", "get_ip", "parse_address", "unparse_host_port"),
     "_client.event_loop": ("in_thread",),

@@ -14,8 +14,8 @@ from nodes import Nodes
 from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, LocalCluster
+from starling._clusters.deploy.companion import Companion
 from starling._dask_hooks import dask_config
-from starling._deploy.companion import Companion
 from starling.errors import ClusterLost, StarlingError
 
 

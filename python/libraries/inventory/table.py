@@ -135,13 +135,13 @@ RECEIVERS: Final[dict[str, tuple[str, ...]]] = {
     "*Cluster.adapt": ("starling:Adaptive",),
     "LocalCluster": ("starling._settings.keywords:WORKER_KEYWORDS",),
     "Scheduler": (
-        "starling._servers.scheduler:SchedulerNode",
-        "starling._servers.options:SCHEDULER_KEYWORDS",
+        "starling._clusters.servers.scheduler:SchedulerNode",
+        "starling._clusters.servers.options:SCHEDULER_KEYWORDS",
         "starling._settings.keywords:SCHEDULER_KEYWORDS",
     ),
     "{Worker,Nanny}": (
-        "starling._servers.worker:WorkerNode",
-        "starling._servers.options:WORKER_KEYWORDS",
+        "starling._clusters.servers.worker:WorkerNode",
+        "starling._clusters.servers.options:WORKER_KEYWORDS",
         "starling._settings.keywords:WORKER_KEYWORDS",
     ),
 }

@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from starling import errors
+from starling._clusters.deploy.companion import Companion
 from starling._core.durations import deadline, seconds
-from starling._deploy.companion import Companion
 from starling._protocol.call_format import StandIn
 from starling._protocol.failure_kinds import FailureKind, classify
 from starling._settings import config, loggers

@@ -57,7 +57,7 @@ def as_distributed() -> None:
 
 
 def _replace_close_signal(package: types.ModuleType) -> None:
-    replacement = importlib.import_module("starling._servers.shutdown").send_close_signal
+    replacement = importlib.import_module("starling._clusters.servers.shutdown").send_close_signal
     for name, module in list(sys.modules.items()):
         if name.partition(".")[0] == package.__name__ and "send_close_signal" in vars(module):
             vars(module)["send_close_signal"] = replacement

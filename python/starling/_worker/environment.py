@@ -14,10 +14,10 @@ from typing import Any, cast
 import cloudpickle
 
 from starling import _distributed
+from starling._clusters.deploy import program as program_module
+from starling._clusters.deploy.program import MAIN_IN_TASKS, Program
 from starling._core import open_clients
 from starling._dask_compat import import_hooks, patching
-from starling._deploy import program as program_module
-from starling._deploy.program import MAIN_IN_TASKS, Program
 from starling._protocol.call_format import StandIn
 from starling._settings import nodes
 

@@ -10,8 +10,8 @@ import weakref
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from starling._clusters.deploy.program import LOCAL_DIRECTORY
 from starling._core import addresses, event_loop, open_clients, thread_context
-from starling._deploy.program import LOCAL_DIRECTORY
 from starling._distributed.refused import no_attribute
 from starling._protocol import task_keys
 from starling._server import Server
@@ -20,7 +20,7 @@ from starling.plugins import _host as plugin_host
 
 if TYPE_CHECKING:
     from starling._client.scheduler_proxy import SchedulerProxy
-    from starling._servers.worker import WorkerNode
+    from starling._clusters.servers.worker import WorkerNode
     from starling.client import Client
 
 

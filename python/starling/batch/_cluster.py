@@ -9,10 +9,10 @@ import weakref
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from starling._clusters.deploy import job_files
+from starling._clusters.deploy.remote_clusters import SchedulerOptions, refuse_certificates, write_secret
 from starling._core import event_loop
 from starling._core.event_loop import awaitable
-from starling._deploy import job_files
-from starling._deploy.remote_clusters import SchedulerOptions, refuse_certificates, write_secret
 from starling._settings import export
 from starling.batch import _lifetime
 from starling.batch._job import Job, JobContext, logger, make_folder, settle

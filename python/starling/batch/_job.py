@@ -17,11 +17,11 @@ import warnings
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, ClassVar, Final, NamedTuple, TypeVar
 
+from starling._clusters.deploy.devices import Devices, device_arguments
+from starling._clusters.deploy.remote_clusters import refuse_certificates
+from starling._clusters.spec.process import ProcessInterface
 from starling._core.durations import seconds
 from starling._core.sizes import parse_bytes
-from starling._deploy.devices import Devices, device_arguments
-from starling._deploy.remote_clusters import refuse_certificates
-from starling._spec.process import ProcessInterface
 from starling.batch import _commands, _shell, _systems
 from starling.batch._settings import Settings, refuse_unknown
 

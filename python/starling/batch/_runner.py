@@ -10,10 +10,10 @@ import os
 from collections.abc import Callable, Generator
 from typing import Any, TypeVar
 
+from starling._clusters.servers.shutdown import shut_down
+from starling._clusters.spec.specs import class_of
 from starling._core import event_loop
 from starling._distributed.utils import Status
-from starling._servers.shutdown import shut_down
-from starling._spec.specs import class_of
 from starling._worker.worker_info import Worker
 from starling.scheduler import Scheduler
 

@@ -6,7 +6,7 @@ import warnings
 from collections.abc import Iterable
 from typing import Any
 
-from starling._deploy.scaler import Policy
+from starling._clusters.deploy.scaler import Policy
 from starling.cluster import Cluster, _ScaleResult
 
 

@@ -17,8 +17,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from starling import errors
+from starling._clusters.deploy.companion import Companion
 from starling._core.session import RpcRequest, Session
-from starling._deploy.companion import Companion
 from starling._distributed.utils import Status
 from starling._server import Server, running_nodes
 from starling.client import Client

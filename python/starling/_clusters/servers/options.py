@@ -6,7 +6,7 @@ import socket
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
-from starling._deploy.remote_clusters import refuse_certificates
+from starling._clusters.deploy.remote_clusters import refuse_certificates
 from starling._settings import config, keywords, table
 from starling._settings.support import Status, Support, no_effect, warns
 

@@ -60,7 +60,7 @@ class Program(NamedTuple):
         """The environment variables that pass this description to worker processes."""
         text = json.dumps(self)
         parts = enumerate(text[at : at + _PART_BYTES] for at in range(0, len(text), _PART_BYTES))
-        packages = [_package_parent(os.path.dirname(__file__)), _package_parent(cloudpickle.__file__)]
+        packages = [_package_parent(os.path.dirname(os.path.dirname(__file__))), _package_parent(cloudpickle.__file__)]
         return {_PACKAGES: "\n".join(packages), **{f"{_DESCRIPTION}{number}": part for number, part in parts}}
 
     @classmethod

@@ -18,18 +18,18 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import _os, errors
+from starling._clusters.deploy import connecting, program
+from starling._clusters.deploy.companion import Companion
+from starling._clusters.deploy.devices import Devices, device_arguments
+from starling._clusters.deploy.program import LOCAL_DIRECTORY, Program
+from starling._clusters.servers import options as server_options
+from starling._clusters.servers import worker_plugins
+from starling._clusters.servers.node import SCHEDULER_CLOSING, Node, logger
 from starling._core import addresses
 from starling._core.durations import deadline, seconds
 from starling._dask_hooks import dask_config
-from starling._deploy import connecting, program
-from starling._deploy.companion import Companion
-from starling._deploy.devices import Devices, device_arguments
-from starling._deploy.program import LOCAL_DIRECTORY, Program
 from starling._distributed.utils import Status
 from starling._protocol.failure_kinds import FailureKind, classify
-from starling._servers import options as server_options
-from starling._servers import worker_plugins
-from starling._servers.node import SCHEDULER_CLOSING, Node, logger
 from starling._settings import config, nodes
 from starling._worker.threads import ThreadHost
 from starling._worker.worker_info import Worker
@@ -38,7 +38,7 @@ from starling.local_cluster import _memory_option
 from starling.plugins._preload import Preload
 
 if TYPE_CHECKING:
-    from starling._servers.nanny import Nanny
+    from starling._clusters.servers.nanny import Nanny
 
 _JOIN_SECONDS: Final = 60.0
 """The default of `death_timeout`, and the timeout of one attempt."""

@@ -9,7 +9,7 @@ import tempfile
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from starling._deploy.companion import find_binary
+from starling._clusters.deploy.companion import find_binary
 from starling.errors import StarlingError
 
 _TICKET_LIFETIME: Final = "3650d"

@@ -18,16 +18,16 @@ from typing import Any, ClassVar, Final, TypeVar
 
 from starling import cluster as clusters
 from starling import errors
+from starling._clusters.deploy import connecting
+from starling._clusters.deploy.companion import Companion
+from starling._clusters.deploy.remote_clusters import refuse_certificates
+from starling._clusters.servers.node import internal_client, logger
+from starling._clusters.spec.scaler import SpecScaler
+from starling._clusters.spec.specs import Spec, class_of, worker_names
 from starling._core import event_loop
 from starling._core.durations import deadline, seconds
-from starling._deploy import connecting
-from starling._deploy.companion import Companion
-from starling._deploy.remote_clusters import refuse_certificates
 from starling._diagnostics import displays, stalls
 from starling._distributed.utils import Status
-from starling._servers.node import internal_client, logger
-from starling._spec.scaler import SpecScaler
-from starling._spec.specs import Spec, class_of, worker_names
 from starling.cluster import Adaptive, Cluster, _ScaleResult, parse_bytes
 from starling.scheduler import Scheduler
 
@@ -468,6 +468,7 @@ class SpecCluster(Cluster):
                 return
             self.status = Status.closing
             self._scaler.set_policy(None)
+            self._scaler.close()
             for callback in self.periodic_callbacks.values():
                 callback.stop()
             if self._watcher is not None:

@@ -12,13 +12,13 @@ import time
 from typing import Final
 
 from starling import errors
+from starling._clusters.deploy import connecting
+from starling._clusters.servers.node import SCHEDULER_CLOSING, logger
+from starling._clusters.servers.scheduler import SHUTDOWN_VARIABLE
 from starling._core import event_loop
 from starling._core.durations import deadline
 from starling._core.session import Session
-from starling._deploy import connecting
 from starling._protocol.failure_kinds import FailureKind, classify
-from starling._servers.node import SCHEDULER_CLOSING, logger
-from starling._servers.scheduler import SHUTDOWN_VARIABLE
 
 _TOTAL_SECONDS: Final = 180.0
 _STEP_SECONDS: Final = 30.0

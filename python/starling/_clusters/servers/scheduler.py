@@ -16,15 +16,15 @@ from pathlib import Path
 from typing import Any, Final
 
 from starling import errors
+from starling._clusters.deploy.companion import Companion
+from starling._clusters.servers import options as server_options
+from starling._clusters.servers.node import SCHEDULER_CLOSING, Node, internal_client
 from starling._core import addresses, event_loop
 from starling._core.assignable import assignable_property
 from starling._core.durations import deadline
 from starling._core.session import RpcRequest
-from starling._deploy.companion import Companion
 from starling._diagnostics import scheduler_info
 from starling._distributed.utils import Status
-from starling._servers import options as server_options
-from starling._servers.node import SCHEDULER_CLOSING, Node, internal_client
 from starling._settings import config, nodes
 from starling.cluster import Cluster, _listen_options
 from starling.plugins._preload import Preload

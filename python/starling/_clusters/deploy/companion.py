@@ -35,7 +35,7 @@ startup_hooks: Final[list[Callable[[], None]]] = []
 
 def _install_directories() -> list[str]:
     """The directories where pip may have installed the `starling` binary."""
-    packages = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
+    packages = os.path.normpath(os.path.join(os.path.abspath(__file__), *[os.pardir] * 4))
     # First relative to lib/python3.N/site-packages (also in ~/.local), then `pip install --target`, then editable
     # installs.
     prefix_bin = os.path.normpath(os.path.join(packages, "..", "..", "..", "bin"))

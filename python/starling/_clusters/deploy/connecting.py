@@ -11,9 +11,9 @@ import time
 import warnings
 from typing import Any, Final
 
+from starling._clusters.deploy.companion import Companion
 from starling._core import addresses
 from starling._core.durations import deadline
-from starling._deploy.companion import Companion
 from starling._diagnostics import stalls, versions
 from starling._protocol.call_format import StandIn
 from starling._protocol.failure_kinds import FailureKind, classify

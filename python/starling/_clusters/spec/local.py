@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from starling import _os
-from starling._servers.nanny import Nanny
-from starling._spec.cluster import SpecCluster
-from starling._spec.specs import class_of
+from starling._clusters.servers.nanny import Nanny
+from starling._clusters.spec.cluster import SpecCluster
+from starling._clusters.spec.specs import class_of
 from starling._worker.worker_info import Worker
 from starling.local_cluster import LocalCluster
 from starling.scheduler import Scheduler

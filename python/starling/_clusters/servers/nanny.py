@@ -7,10 +7,10 @@ import types
 from collections.abc import Collection
 from typing import Any
 
+from starling._clusters.servers.worker import WorkerNode
 from starling._core import addresses, event_loop
 from starling._distributed.refused import no_attribute
 from starling._server import Server
-from starling._servers.worker import WorkerNode
 from starling._worker.worker_info import Worker
 
 

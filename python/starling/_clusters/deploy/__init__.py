@@ -1,0 +1,1 @@
+"""What all kinds of clusters share: the companion, connecting, command lines and the scaling loop."""

@@ -1,1 +1,0 @@
-"""Starts, joins and scales clusters."""
