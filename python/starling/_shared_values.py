@@ -13,7 +13,9 @@ from typing import Any
 from starling import datasets, errors
 from starling._core import shares
 from starling._core.client_base import ClientBase
-from starling._core.session import CANCELLED, RpcRequest, Session
+from starling._core.rpc_request import RpcRequest
+from starling._core.session import Session
+from starling._core.task import CANCELLED
 from starling._protocol.call_format import StandIn
 
 

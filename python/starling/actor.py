@@ -19,7 +19,7 @@ from starling._core import open_clients, plain_results, task_context, thread_con
 from starling._core.callbacks import wait_for_callback
 from starling._core.client_base import ClientBase
 from starling._core.durations import deadline
-from starling._core.session import PENDING, Task
+from starling._core.task import PENDING, Task
 from starling._protocol import call_format, serialization, wire
 from starling.future import Future
 

@@ -27,7 +27,7 @@ from starling._clusters.deploy.scaler import UNBOUNDED, JobScaler, Policy
 from starling._core import event_loop, open_clients, thread_context
 from starling._core.durations import deadline, seconds
 from starling._core.event_loop import awaitable
-from starling._core.session import RpcRequest
+from starling._core.rpc_request import RpcRequest
 from starling._core.sizes import parse_bytes as parse_bytes
 from starling._diagnostics import dashboard, displays, node_logs, scheduler_info, stalls
 from starling._distributed.refused import no_attribute

@@ -18,8 +18,9 @@ from dask.optimization import cull
 
 from starling._core import source_changes
 from starling._core.garbage_collection import paused_gc
+from starling._core.keys import has_token
 from starling._core.lazy_exports import lazy_exports
-from starling._core.session import Task, has_token
+from starling._core.task import Task
 from starling._dask_compat import graphs
 from starling._dask_compat.graphs import Graph
 from starling._diagnostics import versions

@@ -21,8 +21,10 @@ from typing import Any, Final
 
 from starling._core import event_loop, shared_names, shares, task_context
 from starling._core.client_base import ClientBase
+from starling._core.keys import has_token, with_suffix
 from starling._core.rpc import is_awaited
-from starling._core.session import Session, Task, has_token, with_suffix
+from starling._core.session import Session
+from starling._core.task import Task
 from starling._protocol import bundle_format, serialization
 from starling._protocol.call_format import StandIn
 from starling._protocol.wire import Buffer

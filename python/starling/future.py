@@ -16,7 +16,8 @@ from starling._core import event_loop, open_clients
 from starling._core.callbacks import call_when_done, wait_for_callback
 from starling._core.client_base import ClientBase
 from starling._core.durations import deadline, seconds
-from starling._core.session import CANCELLED, ERROR, FINISHED, PENDING, Failure, Released, Session, Task
+from starling._core.session import Session
+from starling._core.task import CANCELLED, ERROR, FINISHED, PENDING, Failure, Released, Task
 from starling._dask_compat.private_members import task_ref_class
 from starling._diagnostics import displays
 from starling._protocol import serialization

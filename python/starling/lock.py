@@ -16,7 +16,7 @@ from starling._core.durations import seconds
 from starling._core.event_loop import in_thread
 from starling._core.lazy_exports import lazy_exports
 from starling._core.rpc import ask, is_awaited
-from starling._core.session import RpcRequest
+from starling._core.rpc_request import RpcRequest
 from starling._protocol import wire
 from starling._protocol.call_format import StandIn
 from starling._settings.nodes import lease_ms

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias, cast
 
 from starling._core import source_changes
 from starling._core.durations import deadline
-from starling._core.session import FINISHED, PENDING, Task
+from starling._core.task import FINISHED, PENDING, Task
 from starling._sql.arrow_exchange import (
     Partitions,
     StoredRows,

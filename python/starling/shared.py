@@ -15,7 +15,7 @@ from starling._core.assignable import assignable_property
 from starling._core.durations import seconds
 from starling._core.lazy_exports import lazy_exports
 from starling._core.rpc import ask, is_awaited
-from starling._core.session import RpcRequest
+from starling._core.rpc_request import RpcRequest
 
 if TYPE_CHECKING:
     from starling.client import Client as Client

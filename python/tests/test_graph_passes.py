@@ -16,7 +16,8 @@ import dask
 import pytest
 
 from starling._core.client_base import ClientBase
-from starling._core.session import Failure, Session
+from starling._core.session import Session
+from starling._core.task import Failure
 from starling._dask_compat.graphs import Alias, DataNode, TaskRef
 from starling._dask_compat.graphs import Task as DaskTask
 from starling._graph.culling import cull_tasks

@@ -16,7 +16,7 @@ from dask.base import tokenize
 from waiting import until
 
 from starling import Client, Event, Lock, Queue, Variable, wait
-from starling._core.session import RpcRequest
+from starling._core.rpc_request import RpcRequest
 from starling._diagnostics import scheduler_info
 from starling._distributed.memory_sampler import MemorySampler
 from starling._distributed.progressbar import MultiProgressBar, TextProgressBar

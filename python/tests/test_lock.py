@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from starling import Client, Lock
-from starling._core.session import RpcRequest
+from starling._core.rpc_request import RpcRequest
 
 
 @pytest.fixture

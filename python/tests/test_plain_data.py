@@ -16,7 +16,7 @@ from waiting import until
 import starling
 from starling import StarlingError, errors
 from starling._core import plain_results
-from starling._core.session import Failure
+from starling._core.task import Failure
 from starling._protocol import error_format, event_format, plain_pickles
 
 

@@ -7,7 +7,7 @@ import importlib
 from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from starling._core.session import ERROR, FINISHED, PENDING
+from starling._core.task import ERROR, FINISHED, PENDING
 
 if TYPE_CHECKING:
     from starling.client import Client

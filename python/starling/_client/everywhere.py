@@ -12,7 +12,8 @@ from typing import Any
 from starling import errors
 from starling._core import addresses
 from starling._core.callbacks import call_when_done
-from starling._core.session import Failure, Session, Task
+from starling._core.session import Session
+from starling._core.task import Failure, Task
 from starling._core.task_context import get_worker
 from starling._diagnostics import versions
 from starling._protocol import call_format, pinned_results, serialization

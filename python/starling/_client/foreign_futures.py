@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from starling import _shared_values, errors
 from starling._core.client_base import ClientBase
-from starling._core.session import CANCELLED, Task
+from starling._core.task import CANCELLED, Task
 from starling.future import Future
 
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from starling._core.callbacks import wait_for_callback
 from starling._core.event_loop import in_thread
-from starling._core.session import PENDING, Failure, Fetch, Task
+from starling._core.task import PENDING, Failure, Fetch, Task
 from starling._protocol.pinned_results import UnpicklableResultError
 from starling.future import Future, collect
 

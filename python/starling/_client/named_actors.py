@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
 from starling._core import plain_results
-from starling._core.session import Failure, Task
+from starling._core.task import Failure, Task
 from starling.actor import Actor, ActorInfo, submit_actor
 from starling.datasets import ACTOR_PREFIX
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import types
 from typing import Any
 
-from starling._core.session import Task
+from starling._core.task import Task
 from starling._protocol import call_format, wire
 from starling._protocol.wire import Buffer, Value
 

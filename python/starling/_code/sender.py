@@ -31,7 +31,8 @@ from starling._protocol.call_format import PickledCall
 from starling._protocol.wire import Buffer
 
 if TYPE_CHECKING:
-    from starling._core.session import Session, Task
+    from starling._core.session import Session
+    from starling._core.task import Task
 
 _DURABLE: Final = b'{"durable": true}'
 _LINGER_SECONDS: Final = 1.5

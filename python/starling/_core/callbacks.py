@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from starling._core.session import Task
+from starling._core.task import Task
 
 
 async def wait_for_callback(register: Callable[[Callable[[], None]], object]) -> None:

@@ -20,7 +20,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from starling._core.durations import deadline
 
 if TYPE_CHECKING:
-    from starling._core.session import Session, Task
+    from starling._core.session import Session
+    from starling._core.task import Task
 
 DEFERRALS_MAX: Final = 32
 """Callers submit further computations directly. A queue could deadlock, since a deferral may wait for any task."""

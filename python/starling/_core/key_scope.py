@@ -6,7 +6,9 @@ import uuid
 import weakref
 from typing import Any
 
-from starling._core.session import Session, Task, with_suffix
+from starling._core.keys import with_suffix
+from starling._core.session import Session
+from starling._core.task import Task
 
 
 class KeyScope:

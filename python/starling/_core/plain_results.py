@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from starling import errors
-from starling._core.session import Failure, Task
+from starling._core.task import Failure, Task
 from starling._protocol import error_format, exception_pickles, plain_pickles, wire
 
 _ASSEMBLE: Final = ("starling._exceptions", "_assemble")
@@ -44,7 +44,7 @@ def exception(failure: Failure) -> BaseException:
 
 @dataclasses.dataclass
 class _ExceptionParts:
-    """The inert placeholder that is unpickled instead of an exception."""
+    """The inert stand-in that is unpickled instead of an exception."""
 
     kind: type[Exception]
     args: tuple[Any, ...]

@@ -7,7 +7,7 @@ from typing import Any, TypeVar, cast
 
 from starling._core.callbacks import wait_for_callback
 from starling._core.client_base import ClientBase
-from starling._core.session import RpcRequest
+from starling._core.rpc_request import RpcRequest
 
 _T = TypeVar("_T")
 

@@ -14,7 +14,9 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from starling._core.durations import deadline
-from starling._core.session import FINISHED, PENDING, RpcRequest, Session, Task
+from starling._core.rpc_request import RpcRequest
+from starling._core.session import Session
+from starling._core.task import FINISHED, PENDING, Task
 from starling.errors import StarlingError
 
 PREFIX: Final = "starling.share/"

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from starling._core import open_clients
-from starling._core.session import RpcRequest
+from starling._core.rpc_request import RpcRequest
 from starling._dask_compat import patching
 
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from starling._core import plain_results
-from starling._core.session import Task
+from starling._core.task import Task
 
 _WORKERS_MAX: Final = 100
 _ERROR_LENGTH_MAX: Final = 300

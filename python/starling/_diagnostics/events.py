@@ -15,7 +15,8 @@ from typing import Any, Final, TypeAlias
 
 from starling import errors
 from starling._core.durations import deadline
-from starling._core.session import RpcRequest, Session
+from starling._core.rpc_request import RpcRequest
+from starling._core.session import Session
 from starling._diagnostics.summaries import COMPUTATIONS_TOPIC, RESUME_TOPIC
 from starling._protocol import event_format
 from starling._protocol.bundle_format import NOTICE_TOPIC

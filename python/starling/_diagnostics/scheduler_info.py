@@ -8,7 +8,8 @@ import weakref
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
-from starling._core.session import RpcRequest, Session
+from starling._core.rpc_request import RpcRequest
+from starling._core.session import Session
 
 if TYPE_CHECKING:
     from starling.cluster import Cluster

@@ -16,7 +16,9 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling import errors
-from starling._core.session import PENDING, RpcRequest, Session
+from starling._core.rpc_request import RpcRequest
+from starling._core.session import Session
+from starling._core.task import PENDING
 from starling._core.task_context import functions_by_thread
 from starling._protocol import error_format, event_format, task_keys
 

@@ -9,7 +9,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from starling import errors
-from starling._core.session import RpcRequest, Session
+from starling._core.rpc_request import RpcRequest
+from starling._core.session import Session
 from starling._protocol.event_format import shorten
 
 COMPUTATIONS_TOPIC: Final = "starling.python.computations"

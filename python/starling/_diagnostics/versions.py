@@ -15,7 +15,9 @@ from typing import Any, Final
 from starling import errors
 from starling._core import plain_results
 from starling._core.callbacks import call_when_done
-from starling._core.session import PENDING, RpcRequest, Session, Task
+from starling._core.rpc_request import RpcRequest
+from starling._core.session import Session
+from starling._core.task import PENDING, Task
 from starling._core.task_options import _PRIORITY_MAX, _options
 from starling._protocol import call_format, task_keys
 

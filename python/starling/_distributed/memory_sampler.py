@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from starling._core import event_loop, open_clients
 from starling._core.durations import seconds
-from starling._core.session import RpcRequest, Session
+from starling._core.rpc_request import RpcRequest
+from starling._core.session import Session
 from starling.errors import StarlingError
 
 if TYPE_CHECKING:

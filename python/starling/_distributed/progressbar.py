@@ -14,7 +14,7 @@ from typing import Any
 from starling._core import event_loop, open_clients
 from starling._core.callbacks import wait_for_callback
 from starling._core.durations import seconds
-from starling._core.session import FINISHED
+from starling._core.task import FINISHED
 from starling.future import Future, _notify_when_done
 
 

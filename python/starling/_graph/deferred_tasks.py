@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from starling._core import event_loop, task_context
 from starling._core.deferral import Deferral
-from starling._core.session import Task
+from starling._core.task import Task
 from starling._dask_compat.property_locks import remove_property_locks
 from starling.errors import ClusterLost, FutureCancelledError, StarlingError
 from starling.future import Future

@@ -6,7 +6,7 @@ import dataclasses
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
-from starling._core.session import Task
+from starling._core.task import Task
 from starling._dask_compat.graphs import Alias, GraphNode
 from starling._dask_compat.lazy_tasks import ChainTask
 

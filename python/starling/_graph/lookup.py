@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import itertools
 
-from starling._core.session import Session, has_token
+from starling._core.keys import has_token
+from starling._core.session import Session
 from starling._graph.graph import Key, TaskGraph, layer_of
 from starling._graph.target import Target
 

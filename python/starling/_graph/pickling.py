@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from starling._core.session import Task
+from starling._core.task import Task
 from starling._dask_compat.exchange import bundle_of
 from starling._dask_compat.graphs import INLINE_BYTES_MAX, Alias, DataNode, GraphNode
 from starling._graph.graph import Item, Key, TaskGraph

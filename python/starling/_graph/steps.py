@@ -6,7 +6,7 @@ import dataclasses
 from collections.abc import Mapping
 from typing import Any, TypeAlias
 
-from starling._core.session import Task
+from starling._core.task import Task
 from starling._dask_compat.graphs import GraphNode
 from starling._graph.graph import Key
 from starling._protocol import serialization

@@ -8,7 +8,9 @@ import weakref
 from collections.abc import Iterable, Mapping, MutableMapping
 from typing import Any
 
-from starling._core.session import Session, Task, with_suffix
+from starling._core.keys import with_suffix
+from starling._core.session import Session
+from starling._core.task import Task
 from starling._graph.graph import Key, TaskGraph, layer_of
 from starling._graph.steps import (
     Argument,

@@ -7,7 +7,7 @@ from typing import Final
 
 from starling import _os
 from starling._core.client_base import ClientBase
-from starling._core.session import RpcRequest
+from starling._core.rpc_request import RpcRequest
 from starling._protocol import wire
 from starling.errors import StarlingError
 

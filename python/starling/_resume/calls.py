@@ -9,7 +9,8 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from starling._core.session import Session, Task
+from starling._core.session import Session
+from starling._core.task import Task
 from starling._protocol import call_format, serialization
 from starling._protocol.call_format import PickledCall, PickledFunction
 from starling._protocol.wire import Buffer

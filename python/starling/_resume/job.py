@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from starling._core.session import _show_warning
+from starling._core.background_warnings import show_warning
 from starling._core.sizes import parse_bytes
 from starling._protocol.error_format import CONTROL_ESCAPES
 from starling._resume import target_notes
@@ -197,7 +197,7 @@ class Job:
         if unseen := sorted({*observed, *self._manifest.entries["unseen"]}):
             announce(f"not checked for changes: {_enumerate(unseen)}")
         if self.contents.has_unobserved_runs:
-            _show_warning(
+            show_warning(
                 f"the journal {self.root.location} was written by a release that did not observe what tasks read: only "
                 "the files that they name are checked. If other inputs have changed, use --start-over (start_over=True)"
             )
@@ -360,7 +360,7 @@ class Job:
             was_saving, self.is_saving = self.is_saving, False
         if was_saving and not self._is_finished:
             text = f"no more results are saved in the journal {self.root.location}: {reason}. The job continues"
-            _show_warning(text.translate(CONTROL_ESCAPES))
+            show_warning(text.translate(CONTROL_ESCAPES))
 
     def handle_event(self, event: tuple[float, Any]) -> None:
         """Handles an event of `JOURNAL_TOPIC`, which the workers of all jobs send."""
@@ -375,7 +375,7 @@ class Job:
         elif not self._has_reported_outage:
             self._has_reported_outage = True
             text = f"results wait to be saved in the journal {self.root.location}: {reason}. The job continues"
-            _show_warning(text.translate(CONTROL_ESCAPES))
+            show_warning(text.translate(CONTROL_ESCAPES))
 
     def _serve(self) -> None:
         observer.this_thread.is_busy = True

@@ -8,7 +8,8 @@ import weakref
 from typing import Final
 
 from starling._core import plain_results
-from starling._core.session import Session, _show_warning
+from starling._core.background_warnings import show_warning
+from starling._core.session import Session
 from starling._protocol import call_format
 from starling._resume.hits import PYTHON
 from starling.errors import StarlingError
@@ -44,7 +45,7 @@ class OldWorkers:
                 if probe.failure is None and plain_results.load(probe) is False and not self.are_present:
                     self.are_present = True
                     text = f"the worker {name!r} has an older release, and saves no results in the journal: upgrade it"
-                    _show_warning(text)
+                    show_warning(text)
 
     def check_all(self) -> None:
         for session in list(self._sessions):

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Iterable
 from typing import Final
 
-from starling._core.session import _show_warning
+from starling._core.background_warnings import show_warning
 from starling._protocol.error_format import CONTROL_ESCAPES
 from starling._resume.journal import contents
 from starling._resume.journal.folder import Folder
@@ -38,4 +38,4 @@ def prepare_discarding(folder: Folder) -> None:
         if names := find(APPENDED, job.notes.values()) + appended:
             targets = enumerate_files(names)
             text = f"the discarded job has appended to {targets}: unless its rows were removed, this run repeats them"
-            _show_warning(text.translate(CONTROL_ESCAPES))
+            show_warning(text.translate(CONTROL_ESCAPES))

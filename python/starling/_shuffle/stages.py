@@ -16,9 +16,11 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import _os
-from starling._core import session, source_changes
+from starling._core import source_changes
 from starling._core.deferral import Deferral
-from starling._core.session import RpcRequest
+from starling._core.rpc_request import RpcRequest
+from starling._core.task import FINISHED
+from starling._core.task import Task as ClusterTask
 from starling._dask_compat.exchange import bundle_of
 from starling._dask_compat.graphs import Alias, DataNode, GraphNode, Task, dependents_of, reachable
 from starling._graph import repetition
@@ -178,7 +180,7 @@ class _Stages:
         renamed = register_keys(self._target.session, tasks, ambiguous)
         return {key: Future(task, client, renamed.get(key, key)) for key, task in tasks.items()}
 
-    def _submit_later(self, planner: Planner, restart: TaskGraph | None, deferral: Deferral) -> list[session.Task]:
+    def _submit_later(self, planner: Planner, restart: TaskGraph | None, deferral: Deferral) -> list[ClusterTask]:
         """The scheduler does not repeat a changed source once the client has received its sizes. So the futures get
         their tasks only when the first one is done, and until then the `restart` graph can take over."""
         graph = self._graph
@@ -194,7 +196,7 @@ class _Stages:
                 with deferral.interruptible():
                     wait_for(list(futures.values()), None, 1)
                 errors = filter(None, (future._exception() for future in futures.values()))
-                has_output = any(future.status == session.FINISHED for future in futures.values())
+                has_output = any(future.status == FINISHED for future in futures.values())
                 if not has_output and (error := next(errors, None)) and source_changes.is_source_change(error):
                     futures = self._submit(restart)
                     warnings.warn(source_changes.restart_warning(str(error)), RuntimeWarning, stacklevel=1)

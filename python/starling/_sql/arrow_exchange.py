@@ -10,7 +10,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from starling._core.client_base import ClientBase
-from starling._core.session import FINISHED, RpcRequest, Session, Task
+from starling._core.rpc_request import RpcRequest
+from starling._core.session import Session
+from starling._core.task import FINISHED, Task
 from starling._protocol.partitions import as_partition, load_table
 from starling._sql.file_tables import Table, locations_of
 from starling.future import Future

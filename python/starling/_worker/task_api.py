@@ -10,7 +10,8 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from starling._core import open_clients, task_context
-from starling._core.session import Session, Task
+from starling._core.session import Session
+from starling._core.task import Task
 from starling._protocol import wire
 from starling._worker import slot
 from starling.future import futures_of

@@ -15,7 +15,8 @@ from starling._core.assignable import assignable_property
 from starling._core.client_base import ClientBase
 from starling._core.durations import deadline, seconds
 from starling._core.event_loop import awaitable
-from starling._core.session import FINISHED, PENDING, RpcRequest, Task
+from starling._core.rpc_request import RpcRequest
+from starling._core.task import FINISHED, PENDING, Task
 from starling._diagnostics import dashboard, scheduler_info, stalls, versions
 from starling._protocol import task_keys
 from starling.errors import KilledWorker, VersionMismatch

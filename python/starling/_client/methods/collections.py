@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from starling._client.methods.results import ResultMethods
 from starling._core import event_loop
-from starling._core.session import Task
+from starling._core.task import Task
 from starling._protocol.call_format import StandIn
 
 if TYPE_CHECKING:

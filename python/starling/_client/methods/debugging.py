@@ -13,7 +13,8 @@ from starling._core import addresses
 from starling._core.client_base import ClientBase
 from starling._core.durations import seconds
 from starling._core.event_loop import awaitable
-from starling._core.session import ERROR, PENDING, RpcRequest
+from starling._core.rpc_request import RpcRequest
+from starling._core.task import ERROR, PENDING
 from starling._diagnostics import profiles
 from starling.future import Future, futures_of, wait_for
 

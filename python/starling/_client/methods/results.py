@@ -8,7 +8,7 @@ from starling._client import gathering
 from starling._core import event_loop
 from starling._core.assignable import assignable_property
 from starling._core.client_base import ClientBase
-from starling._core.session import CANCELLED, ERROR, Failure
+from starling._core.task import CANCELLED, ERROR, Failure
 from starling.future import Future, futures_of
 
 

@@ -12,7 +12,7 @@ from starling._client import gathering
 from starling._client.methods.submit import SubmitMethods, _argument
 from starling._core import plain_results
 from starling._core.event_loop import awaitable
-from starling._core.session import Task
+from starling._core.task import Task
 from starling._core.task_options import _options
 from starling._protocol import call_format, serialization
 from starling._protocol.wire import Buffer

@@ -18,7 +18,8 @@ from typing import Any, Final
 
 from starling import errors
 from starling._clusters.deploy.companion import Companion
-from starling._core.session import RpcRequest, Session
+from starling._core.rpc_request import RpcRequest
+from starling._core.session import Session
 from starling._distributed.utils import Status
 from starling._server import Server, running_nodes
 from starling.client import Client

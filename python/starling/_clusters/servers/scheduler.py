@@ -22,7 +22,7 @@ from starling._clusters.servers.node import SCHEDULER_CLOSING, Node, internal_cl
 from starling._core import addresses, event_loop
 from starling._core.assignable import assignable_property
 from starling._core.durations import deadline
-from starling._core.session import RpcRequest
+from starling._core.rpc_request import RpcRequest
 from starling._diagnostics import scheduler_info
 from starling._distributed.utils import Status
 from starling._settings import config, nodes

@@ -16,7 +16,7 @@ from dask.base import tokenize
 from dask.utils import key_split
 
 from starling._core.deferral import Deferral
-from starling._core.session import Task
+from starling._core.task import Task
 from starling._dask_compat.expressions import ExprSequence, FrameExpr, Repartition
 from starling._dask_compat.graphs import Alias
 from starling._frames.expressions import Expr, ndim_of, walk

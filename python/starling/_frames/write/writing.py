@@ -28,7 +28,7 @@ from starling._sql.arrow_exchange import CsvFiles, NumberedFiles, receive_rows, 
 from starling.errors import ClusterLost, FutureCancelledError, StarlingError
 
 if TYPE_CHECKING:
-    from starling._core.session import Task
+    from starling._core.task import Task
     from starling.client import Client
 
 logger: Final = logging.getLogger("starling.native")

@@ -11,7 +11,7 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Protocol
 
-from starling._core.session import _show_warning
+from starling._core.background_warnings import show_warning
 from starling._protocol.error_format import CONTROL_ESCAPES
 from starling._resume import target_notes
 from starling._resume.dask_io.location import Location, Stamp, StampCache, hidden_name, visible_name
@@ -143,7 +143,7 @@ class Target:
         if not self._is_durable and not self._has_warned:
             self._has_warned = True
             text = f"the journal cannot record the append to {self.label}: remove its rows before running the job again"
-            _show_warning(text.translate(CONTROL_ESCAPES))
+            show_warning(text.translate(CONTROL_ESCAPES))
 
     def amend_call(self, call: WriteCall) -> None:
         """Replaces the record of this run's last call."""

@@ -7,7 +7,7 @@ import posixpath
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from starling._core.session import _show_warning
+from starling._core.background_warnings import show_warning
 from starling._protocol.error_format import CONTROL_ESCAPES
 from starling._resume.dask_io import location
 from starling._resume.dask_io.location import Location, Stamp, hidden_name, submission
@@ -124,7 +124,7 @@ class FileTracker:
                 f"only an earlier run has written {enumerate_files(stale)}: "
                 "remove these if the number of partitions has changed, since their rows are then repeated or outdated"
             )
-            _show_warning(text.translate(CONTROL_ESCAPES))
+            show_warning(text.translate(CONTROL_ESCAPES))
 
     def finish(self, job: Job) -> None:
         """Removes what earlier runs have written, and this one has not, from the targets that the job has replaced."""

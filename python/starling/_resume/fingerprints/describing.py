@@ -8,8 +8,9 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from starling._core.session import Session, has_token
-from starling._core.session import Task as ClusterTask
+from starling._core.keys import has_token
+from starling._core.session import Session
+from starling._core.task import Task as ClusterTask
 from starling._dask_compat import task_shapes
 from starling._dask_compat.flat_tasks import FlatTask, Kind, Pattern
 from starling._dask_compat.graphs import Alias, DataNode, GraphNode, Task, TaskRef

@@ -18,7 +18,7 @@ import types
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
-from starling._core.session import Task
+from starling._core.task import Task
 from starling._protocol import serialization
 from starling._resume.fingerprints import rules
 from starling._resume.fingerprints.released_names import HASHED_BY_CODE

@@ -6,7 +6,7 @@ import os
 import time
 from typing import TYPE_CHECKING, Final
 
-from starling._core.session import _show_warning
+from starling._core.background_warnings import show_warning
 from starling._protocol.error_format import CONTROL_ESCAPES
 from starling._resume.journal.executions import Operation
 from starling._resume.journal.folder import LocalFolder
@@ -165,4 +165,4 @@ class UndoPolicy:
 
 
 def _warn(text: str) -> None:
-    _show_warning(text.translate(CONTROL_ESCAPES))
+    show_warning(text.translate(CONTROL_ESCAPES))

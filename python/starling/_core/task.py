@@ -1,0 +1,255 @@
+"""The client's record of a task: its status, its failure, and the fetches of its result."""
+
+from __future__ import annotations
+
+import queue
+import struct
+import threading
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from starling import errors
+from starling._protocol import error_format, serialization, wire
+from starling._protocol.wire import Buffer, Received
+
+if TYPE_CHECKING:
+    from starling._core.session import Session
+
+PENDING: Final = "pending"
+FINISHED: Final = "finished"
+ERROR: Final = "error"
+CANCELLED: Final = "cancelled"
+LOST: Final = "lost"
+
+_FAILED: Final = struct.Struct("<BI")
+
+
+class Latch:
+    """A faster `threading.Event`, for a single wait by a single thread."""
+
+    __slots__ = ("_signals",)
+
+    def __init__(self) -> None:
+        self._signals: queue.SimpleQueue[bool] = queue.SimpleQueue()
+
+    def set(self) -> None:
+        self._signals.put(True)
+
+    def is_set(self) -> bool:
+        return not self._signals.empty()
+
+    def wait(self, timeout: float | None) -> bool:
+        try:
+            return self._signals.get(timeout=timeout and max(timeout, 0))
+        except queue.Empty:
+            return False
+
+
+class Failure:
+    """The reason why a task has no result."""
+
+    __slots__ = ("key", "pickled", "reason", "text")
+
+    def __init__(self, reason: int, text: str, pickled: bytes = b"") -> None:
+        self.reason, self.text, self.pickled = reason, text, pickled
+        self.key: Any = None
+        """The key of the task that has killed its workers, if that is the reason."""
+
+    @classmethod
+    def of(cls, body: bytes) -> Failure:
+        reason, length = _FAILED.unpack_from(body)
+        at = _FAILED.size + length
+        return cls(reason, body[_FAILED.size : at].decode(errors="replace"), body[at:])
+
+    @property
+    def status(self) -> str:
+        return {errors.CANCELLED: CANCELLED, errors.CLUSTER_LOST: LOST}.get(self.reason, ERROR)
+
+    def exception(self) -> BaseException:
+        """A new exception object each time, since raising one changes it."""
+        error = error_format.unpack(self.reason, self.text, self.pickled)
+        if self.key is not None and isinstance(error, errors.KilledWorker):
+            error.task = self.key
+        return error
+
+
+class Task:
+    """A task or scattered value of this client. The cluster keeps its output until this object is collected."""
+
+    __slots__ = (
+        "__weakref__",
+        "_callbacks",
+        "_fetches",
+        "_has_stale_completion",
+        "_session",
+        "_successor",
+        "_value",
+        "code",
+        "dataset",
+        "failure",
+        "fingerprint",
+        "is_named",
+        "key",
+        "number",
+        "serial",
+        "sources",
+        "status",
+        "submission",
+    )
+
+    sources: object
+    """For queries and their partitions: keeps alive the scattered tables that are needed to recompute them."""
+    fingerprint: bytes | str | tuple[bytes, Any]
+    """In a resumable job: what identifies the value across runs. See `_resume/fingerprints/hashing.py`."""
+    dataset: str
+    """For an output that was read from a dataset or share: its name on the cluster."""
+    submission: Any
+    """For a placeholder: what will submit its task. See `deferral.py`."""
+    _successor: Task
+    """The newer task with the same key, if any. Graphs that contain a future of this task resolve to the successor."""
+
+    def __init__(self, session: Session, number: int, key: Any) -> None:
+        self._session = session
+        self.number = number
+        """The number under which the cluster knows the task."""
+        self.serial = number
+        """The first `number`, which differs from the current one only after a placeholder has got its task."""
+        self.key = key
+        self.is_named = False
+        """True if the user chose the key, so that it does not identify the value."""
+        self.status = PENDING
+        self.failure: Failure | None = None
+        self.code: Task | None = None
+        """The holder of the user's modules that the task needs, and that its output may need."""
+        # The result, if it was small enough to arrive inline with the completion message.
+        self._value: Received | None = None
+        self._callbacks: list[Callable[[], None]] | None = None
+        self._fetches: deque[Fetch] | None = None
+        # True from a cancellation until the cluster's completion message arrives, which is then ignored.
+        self._has_stale_completion = False
+
+    def __del__(self) -> None:
+        # This can run at any time on any thread, so it must not take a lock.
+        session = self._session
+        session._by_number.pop(self.number, None)
+        session._collected_keys.append(self.key)
+        if not session._is_forked and session._close_reason is None:
+            session._connection.release(self.number)
+
+    @property
+    def is_sent(self) -> bool:
+        """False for a placeholder, which the cluster does not know yet."""
+        return not self._session.deferrals.is_unsent(self)
+
+    def when_done(self, callback: Callable[[], None]) -> None:
+        """Calls `callback` when the task is done: immediately, or later on the reader thread."""
+        with self._session._lock:
+            if self.status == PENDING:
+                if self._callbacks is None:
+                    self._callbacks = []
+                self._callbacks.append(callback)
+                return
+        callback()
+
+    def wait(self, timeout: float | None = None, flags: int | None = 0) -> None:
+        """Waits until the task is done. For `flags`, see :meth:`Session.wait_for`."""
+        if self.status != PENDING:
+            return
+        done = Latch()
+        self.when_done(done.set)
+        if not self._session.wait_for(done, timeout, flags):
+            raise TimeoutError(f"{self.key} has not finished in time: it is still running, and you can wait again")
+
+    def wait_or_fail(self, failures: int) -> None:
+        """Waits until the task is done, or the session's failure count exceeds `failures`."""
+        session, wakeup = self._session, threading.Event()
+        with session._lock:
+            if session.failures != failures:
+                return
+            session._failure_waiters.add(wakeup)
+        try:
+            self.when_done(wakeup.set)
+            session.wait_for(wakeup)
+        finally:
+            with session._lock:
+                session._failure_waiters.discard(wakeup)
+
+    def fetch(self) -> Fetch:
+        """Requests the result of a task that is done."""
+        if self._value is not None or self.failure is not None:
+            return Fetch(self._value, self.failure)
+        fetch = Fetch()
+        with self._session._lock:
+            if self.status == LOST:
+                return Fetch(None, self.failure)
+            if self._fetches is None:
+                self._fetches = deque()
+            self._fetches.append(fetch)
+            self._session._connection.put(wire.FETCH, self.number)
+        self._session._connection.wake()
+        return fetch
+
+    def _handle_completion(self, value: Received | None, failure: Failure | None) -> Sequence[Callable[[], None]]:
+        """Handles a completion message or a fetch response. Locking and return value are as for :meth:`_set_done`."""
+        if self._fetches and (value is not None or failure is not None):
+            self._fetches.popleft().arrive(value, failure)
+            return ()
+        if self._has_stale_completion:
+            self._has_stale_completion = False
+            return ()
+        return self._set_done(failure.status if failure else FINISHED, value, failure)
+
+    def _set_done(self, status: str, value: Received | None, failure: Failure | None) -> Sequence[Callable[[], None]]:
+        """Records the final state, with the session's lock held. Returns the callbacks to run after unlocking."""
+        callbacks, self._callbacks = self._callbacks or (), None
+        self.status, self._value, self.failure = status, value, failure
+        if failure is not None:
+            self._session.failures += 1
+            while self._session._failure_waiters:
+                self._session._failure_waiters.pop().set()
+        return callbacks
+
+
+class Released(Task):
+    """What a future holds after releasing its task."""
+
+    __slots__ = ()
+
+    def __init__(self, task: Task) -> None:
+        super().__init__(task._session, task.number, task.key)
+        self.serial = task.serial
+        self.status, self.failure = CANCELLED, Failure(errors.CANCELLED, f"{task.key} was released: submit it again")
+
+    def __del__(self) -> None:
+        """Releases nothing, since other futures may still hold the task."""
+
+
+class Fetch:
+    """An in-flight request for a result."""
+
+    __slots__ = ("arrived", "failure", "value")
+
+    def __init__(self, value: Received | None = None, failure: Failure | None = None) -> None:
+        self.value, self.failure = value, failure
+        self.arrived: threading.Event | None = None
+        if value is None and failure is None:
+            self.arrived = threading.Event()
+
+    def arrive(self, value: Received | None, failure: Failure | None) -> None:
+        self.value, self.failure = value, failure
+        assert self.arrived is not None
+        self.arrived.set()
+
+    def load(self, session: Session, timeout: float | None = None) -> Any:
+        """Waits for the value."""
+        return serialization.loads(self.pieces(session, timeout))
+
+    def pieces(self, session: Session, timeout: float | None = None) -> list[Buffer]:
+        """Waits for the serialized value: the pickle and its out-of-band buffers."""
+        if self.arrived is not None and not session.wait_for(self.arrived, timeout):
+            raise TimeoutError("the result has not arrived in time: request it again")
+        if self.failure is not None:
+            raise self.failure.exception()
+        assert self.value is not None
+        return wire.pieces_of(self.value)
