@@ -14,7 +14,7 @@ from starling._core.key_scope import KeyScope
 from starling._core.session import Session
 
 if TYPE_CHECKING:
-    from starling._resume.job import Job
+    from starling._resume.journal_run import JournalRun
     from starling.cluster import Cluster
 
 
@@ -25,11 +25,11 @@ class ClientBase:
     cluster: Cluster | None
     _session: Session
     _key_scope = KeyScope()
-    _job: Job | None = None
+    _job: JournalRun | None = None
     """The resumable job, if the client has a journal."""
-    _launcher_job: ClassVar[Job | None] = None
+    _launcher_job: ClassVar[JournalRun | None] = None
     """The job of `python -m starling --resume`, which all clients of the program share."""
-    _open_launcher_job: ClassVar[Callable[[], Job] | None] = None
+    _open_launcher_job: ClassVar[Callable[[], JournalRun] | None] = None
     """Sets that job, if the launcher leaves this to the first client."""
     _is_async = False
     """True for a client that was created with `asynchronous=True`."""
@@ -39,7 +39,7 @@ class ClientBase:
         """True if this program started the cluster with `processes=False`."""
         return self.cluster is not None and self.cluster._runs_in_threads
 
-    def _active_job(self) -> Job | None:
+    def _active_job(self) -> JournalRun | None:
         """The job to which new tasks belong. Those that tasks submit belong to none."""
         job = self._job
         return job if job is not None and job.is_open and task_context.current_slot() is None else None

@@ -18,7 +18,7 @@ from starling._core.deferral import Deferrals
 from starling._core.rpc_request import RpcRequest
 from starling._core.task import CANCELLED, ERROR, FINISHED, LOST, PENDING, Failure, Released, Task
 from starling._protocol import wire
-from starling._protocol.call_format import Input, PickledCall, with_ticket
+from starling._protocol.call_format import Input, PickledCall, with_save_request
 from starling._protocol.task_keys import with_key, with_keys
 from starling._protocol.wire import Buffer, Connection
 
@@ -60,8 +60,8 @@ class Session(Channel):
         is_listed: bool = True,
         ticket: bytes | None = None,
     ) -> Task:
-        """Submits a call without waiting. With `is_listed`, :meth:`find` can look it up by key. A ticket asks
-        the worker to save the result in a journal."""
+        """Submits a call without waiting. With `is_listed`, :meth:`find` can look it up by key. `ticket` is a save
+        request, which asks the worker to save the result in a journal."""
         if self.deferrals.unsent and self._has_placeholder(call[1]):
             return self._buffer_call(key, call, options, is_silent, is_listed, ticket)
         pieces, inputs = self.prepare_call(key, call, options, ticket)
@@ -83,13 +83,13 @@ class Session(Channel):
         return any(map(self.deferrals.is_unsent, inputs))
 
     def _buffer_call(
-        self, key: Any, call: PickledCall, options: bytes, is_silent: bool, is_listed: bool, ticket: bytes | None
+        self, key: Any, call: PickledCall, options: bytes, is_silent: bool, is_listed: bool, request: bytes | None
     ) -> Task:
         # The buffers may belong to the program's arrays.
         copy: Any = [bytes(piece) for piece in call[0]], list(call[1])
 
         def send() -> Task:
-            task = self.submit(key, copy, options, is_silent, is_listed=False, ticket=ticket)
+            task = self.submit(key, copy, options, is_silent, is_listed=False, ticket=request)
             # The cluster did not know this dependent when one of its finished inputs was cancelled.
             if any(it.status == CANCELLED and it in self._cancelled_results for it in uncancelled):
                 self.cancel([task])
@@ -134,12 +134,12 @@ class Session(Channel):
         return task
 
     def prepare_call(
-        self, key: Any, call: PickledCall, options: bytes = b"", ticket: bytes | None = None
+        self, key: Any, call: PickledCall, options: bytes = b"", request: bytes | None = None
     ) -> PickledCall:
         """Returns the call as :meth:`submit` would send it, for callers that must keep all of its inputs alive."""
         pieces, inputs = self.code.attach(self, call) if self.code.is_needed() else call
-        if ticket is not None:
-            pieces = [with_ticket(pieces[0], ticket), *pieces[1:]]
+        if request is not None:
+            pieces = [with_save_request(pieces[0], request), *pieces[1:]]
         if pieces:
             pieces = with_key(pieces, key, options, self.keys.are_sent)
         if sum(map(len, pieces)) >= _SCATTERED_MIN:

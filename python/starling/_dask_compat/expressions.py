@@ -1,6 +1,6 @@
 """The private classes and functions of dask.dataframe's expression system that the engine uses.
 
-Importing this module never fails for a missing name. The name is then a placeholder, which can be subclassed, has no
+Importing this module never fails for a missing name. The name is then a stub, which can be subclassed, has no
 instances, and raises :class:`InternalsChanged` when it is used.
 """
 
@@ -16,7 +16,7 @@ class InternalsChanged(Exception):
     """A private part of Dask or pandas is missing, or differs from what Starling knows."""
 
 
-class _Placeholder(type):
+class _Stub(type):
     _missing_path: str
 
     def __call__(cls, *args: Any, **kwargs: Any) -> NoReturn:
@@ -29,15 +29,15 @@ class _Placeholder(type):
 
 
 def import_private(module: str, name: str) -> Any:
-    """The member of a module, or a placeholder."""
+    """The member of a module, or a stub."""
     try:
         return getattr(importlib.import_module(module), name)
     except (ImportError, AttributeError):
-        return _Placeholder(name, (), {"_missing_path": f"{module}.{name}"})
+        return _Stub(name, (), {"_missing_path": f"{module}.{name}"})
 
 
 def is_missing(member: object) -> bool:
-    return isinstance(member, _Placeholder)
+    return isinstance(member, _Stub)
 
 
 AnyExpr: Final = import_private("dask._expr", "Expr")

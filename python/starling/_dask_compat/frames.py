@@ -1,6 +1,6 @@
 """The private parts of pandas, and of dask.dataframe's readers and partition functions, that the engine uses.
 
-As in `expressions`, a missing name is a placeholder. The functions raise `InternalsChanged` for an unknown structure.
+As in `expressions`, a missing name is a stub. The functions raise `InternalsChanged` for an unknown structure.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Small placeholders for the tasks of large layers. A `Task` of Dask takes kilobytes, and one of these 64 bytes.
+"""Lazy tasks, which stand for those of large layers. A `Task` of Dask takes kilobytes, and one of these 64 bytes.
 
-A placeholder knows its key and its dependencies, which is all that most graph passes need. It is pickled as the task
+A lazy task knows its key and its dependencies, which is all that most graph passes need. It is pickled as the task
 that it stands for.
 """
 

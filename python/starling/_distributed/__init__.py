@@ -17,8 +17,8 @@ from typing import Any, Final, NoReturn
 from starling._dask_compat import import_hooks
 from starling._distributed.module_names import SubmoduleFinder, claim_modules
 from starling._distributed.names import NAMES
-from starling._distributed.placeholders import placeholder, stops_a_library
 from starling._distributed.refused import REFUSED, advice_for
+from starling._distributed.stubs import stops_a_library, stub
 from starling._protocol.call_format import StandIn
 from starling._settings import jobqueue
 
@@ -127,7 +127,7 @@ def _load_member(module: types.ModuleType, member: str) -> Any:
     name = f"{module.__name__}.{member}"
     if name not in NAMES:
         if (advice := advice_for(module.__name__, member)) and _is_import_statement() and stops_a_library(_caller()):
-            return placeholder(module.__name__, member, f"Starling has no {member}: {advice}")
+            return stub(module.__name__, member, f"Starling has no {member}: {advice}")
         missing(module.__name__, member)
     return vars(module).setdefault(member, resolve(name))
 

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from importlib.machinery import ModuleSpec
 from typing import Any, ClassVar, Final
 
-from starling._distributed.placeholders import stops_a_library
 from starling._distributed.refused import advice_for
+from starling._distributed.stubs import stops_a_library
 
 _CLASSES: Final = {
     "distributed.client": ("starling.client:Client", "starling.asynchronous:AsyncClient", "starling.future:Future"),

@@ -28,10 +28,10 @@ that pickle, which is 0 if the function is an input."""
 _CACHEABLE: Final = 1
 _AS_DISTRIBUTED: Final = 2
 """The flag of a client that has called `as_distributed`."""
-HAS_TICKET: Final = 8
-"""The flag of a call that is recorded in a journal. See `_resume/journal/tickets.py`."""
-TICKET_FLAGS: Final = HAS_TICKET | 4
-"""The tickets of protocol 11 have the flag 4, and are ignored."""
+HAS_SAVE_REQUEST: Final = 8
+"""The flag of a call that is recorded in a journal. See `_resume/journal/save_requests.py`."""
+SAVE_REQUEST_FLAGS: Final = HAS_SAVE_REQUEST | 4
+"""The save requests of protocol 11 have the flag 4, and are ignored."""
 GUARDED: Final = 16
 """The flag of :data:`GUARD`. `call_bundles.py` has the higher flags."""
 _PYTHON: Final = sys.version_info[:2]
@@ -147,9 +147,9 @@ PickledCall: TypeAlias = tuple[list[Buffer], list[Input]]
 """The buffers of a serialized call, and its input tasks."""
 
 
-def with_ticket(piece: Buffer, ticket: bytes) -> bytes:
-    """Appends a ticket to the first buffer of a call. Its first byte has the flags that announce it."""
-    return b"".join((piece[:2], bytes((piece[2] | ticket[0],)), piece[3:], ticket))
+def with_save_request(piece: Buffer, request: bytes) -> bytes:
+    """Appends a save request to the first buffer of a call. Its first byte has the flags that announce it."""
+    return b"".join((piece[:2], bytes((piece[2] | request[0],)), piece[3:], request))
 
 
 class Parts:

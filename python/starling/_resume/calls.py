@@ -1,4 +1,4 @@
-"""Submits the calls of one `submit` or `map` with tickets, or in their place the tasks that load their results."""
+"""Submits the calls of one `submit` or `map` with save requests, or else the tasks that load their results."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from starling._resume.fingerprints import identity, rules
 from starling._resume.fingerprints.hashing import NUMBERS, Facts, Hasher
 from starling._resume.fingerprints.identity import Place, Traits
 from starling._resume.fingerprints.rules import Call
-from starling._resume.job import Job
-from starling._resume.journal import tickets
+from starling._resume.journal import save_requests
 from starling._resume.journal.records import RECEIPT, digest, in_epoch
-from starling._resume.journal.tickets import KnownFiles, Priority
+from starling._resume.journal.save_requests import KnownFiles, Priority
+from starling._resume.journal_run import JournalRun
 
 _FUNCTIONS_MAX: Final = 256
 _PLAIN_BYTES_MAX: Final = 8 * 1024
@@ -33,7 +33,7 @@ _NO_TRAITS: Final = Traits()
 _NEVER, _WANTED, _SHARED_DRAW = map(int, (Priority.NEVER, Priority.WANTED, Priority.SHARED_DRAW))
 
 
-def describe_data(job: Job, task: Task, value: Any) -> None:
+def describe_data(job: JournalRun, task: Task, value: Any) -> None:
     """Gives a scattered value its fingerprint."""
     facts = Facts()
     hashed = digest(b"data" + Hasher(job).encode([value], facts))
@@ -56,7 +56,7 @@ class ResumableCalls:
 
     def __init__(
         self,
-        job: Job,
+        job: JournalRun,
         session: Session,
         func: Callable[..., Any],
         function: PickledFunction,
@@ -105,8 +105,10 @@ class ResumableCalls:
                 place = identity.locate(job, session, fingerprint, traits)
             obstacle = job.contents.volatile.get(place.key)
         if obstacle:
-            ticket = identity.encode_ticket(job, b"", _NEVER, tickets.NO_FILES, rules.is_writer_obstacle(obstacle))
-            task = session.submit(key, self._function.call(arguments), options, ticket=ticket)
+            request = identity.encode_save_request(
+                job, b"", _NEVER, save_requests.NO_FILES, rules.is_writer_obstacle(obstacle)
+            )
+            task = session.submit(key, self._function.call(arguments), options, ticket=request)
             task.fingerprint = obstacle
             job.count({obstacle: 1}, tasks=1)
             return task
@@ -120,8 +122,8 @@ class ResumableCalls:
         else:
             saved, priority = None, Priority.ALWAYS if traits.outputs else self._priority
             files = KnownFiles(traits.paths, {place.key: traits.outputs} if traits.outputs else {})
-            ticket = identity.encode_ticket(job, place.receipt, priority, files, bool(traits.outputs))
-            task = session.submit(key, self._function.call(arguments), options, ticket=ticket)
+            request = identity.encode_save_request(job, place.receipt, priority, files, bool(traits.outputs))
+            task = session.submit(key, self._function.call(arguments), options, ticket=request)
             job.count(tasks=1)
         # Only the dependents of the same draw may be resumed.
         task.fingerprint = record_key if self._is_pure else in_epoch(record_key, saved.run if saved else job.run)
@@ -180,9 +182,9 @@ class ResumableCalls:
         if keys and is_simple and self._are_plain(args_of.values(), pickles) and self._claim_first_occurrences(pickles):
             tails = pickles
             if job.is_saving:
-                flags = tickets.IS_PREFIX | tickets.MAY_KEEP_STATE * job.may_keep_state
-                ticket = tickets.encode(RECEIPT.pack(prefix, 1), self._priority, flags, job.destination)
-                head, tails = tickets.announce(head), [pickled + ticket for pickled in pickles]
+                flags = save_requests.IS_PREFIX | save_requests.MAY_KEEP_STATE * job.may_keep_state
+                request = save_requests.encode(RECEIPT.pack(prefix, 1), self._priority, flags, job.destination)
+                head, tails = save_requests.announce(head), [pickled + request for pickled in pickles]
             tasks = self._session.submit_all(head, inputs, options, keys, tails)
             for task, pickled in zip(tasks, pickles, strict=True):
                 task.fingerprint = prefix + pickled

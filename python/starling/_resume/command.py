@@ -12,7 +12,7 @@ from typing import Final, NoReturn
 from starling._core.client_base import ClientBase
 from starling._core.task_context import OBSERVE_VARIABLE
 from starling._resume.description import describe
-from starling._resume.job import Job, Options
+from starling._resume.journal_run import JournalRun, Options
 from starling._resume.program import Program
 from starling._resume.summary import announce
 from starling.errors import ResumeError
@@ -68,8 +68,8 @@ def _end_interrupted() -> NoReturn:
     sys.exit(128 + signal.SIGINT)
 
 
-def _open(options: Options) -> Job:
-    job = ClientBase._launcher_job = Job(options)
+def _open(options: Options) -> JournalRun:
+    job = ClientBase._launcher_job = JournalRun(options)
     return job
 
 

@@ -17,13 +17,13 @@ from starling._protocol.failure_kinds import FailureKind, classify
 from starling._resume.journal import loading
 from starling._resume.journal.executions import Execution
 from starling._resume.journal.records import NO_KEY, Extent
-from starling._resume.journal.tickets import Outputs
+from starling._resume.journal.save_requests import Outputs
 from starling._resume.observing import stamps
 from starling._resume.summary import Difference
 from starling.errors import ResumeError, StarlingError
 
 if TYPE_CHECKING:
-    from starling._resume.job import Job
+    from starling._resume.journal_run import JournalRun
 
 PYTHON: Final = "{}.{}".format(*sys.version_info)
 _CALLS_PER_WORKER: Final = 4
@@ -52,7 +52,7 @@ class Loader(NamedTuple):
 class Hits:
     """The view of a run on the records of the earlier ones."""
 
-    def __init__(self, job: Job) -> None:
+    def __init__(self, job: JournalRun) -> None:
         self._job, self._contents = job, job.contents
         self.submitted: set[Execution] = set()
         """The executions with changes whose tasks this run has submitted again."""

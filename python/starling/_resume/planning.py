@@ -1,4 +1,4 @@
-"""Replaces the finished tasks of a graph by tasks that load their results, and gives the others tickets.
+"""Replaces the finished tasks of a graph by tasks that load their results, and gives the others save requests.
 
 A task's fingerprint includes those of its inputs. So whatever invalidates a result only has to change one fingerprint:
 changed inputs begin a new *epoch* of their task, and an impure task that runs again begins a new *draw*.
@@ -21,10 +21,10 @@ from starling._graph.target import Target
 from starling._resume.fingerprints import identity, rules
 from starling._resume.fingerprints.describing import NOT_A_TASK, Describer
 from starling._resume.fingerprints.identity import Place, Traits
-from starling._resume.job import Job
 from starling._resume.journal import records
 from starling._resume.journal.records import RECEIPT, Kind, digest, in_epoch
-from starling._resume.journal.tickets import NO_FILES, KnownFiles, Priority
+from starling._resume.journal.save_requests import NO_FILES, KnownFiles, Priority
+from starling._resume.journal_run import JournalRun
 from starling.future import Future
 
 _ALWAYS_SAVED_DEPENDENTS_MIN: Final = 8
@@ -36,7 +36,7 @@ _NO_TRAITS: Final = Traits()
 class ResumePlan:
     """The fingerprints of a graph. Constructing it changes the graph, and may wait for workers to verify results."""
 
-    def __init__(self, job: Job, graph: TaskGraph, target: Target) -> None:
+    def __init__(self, job: JournalRun, graph: TaskGraph, target: Target) -> None:
         self._job, self._graph, self._session = job, graph, target.session
         # A loading task has no inputs, so whether its key is ambiguous must be known before.
         if (job.is_resuming and graph.keeps_futures) or target.session.find_all(graph.nodes):
@@ -61,8 +61,8 @@ class ResumePlan:
         self._places: dict[Key, Place] = {}
         """In a first run, only for the tasks that have files."""
         self._files: dict[Key, Traits] = {}
-        self._unticketed: dict[Key, Sequence[Key]] = {}
-        """The inputs of each task that must run, until it has a ticket."""
+        self._without_request: dict[Key, Sequence[Key]] = {}
+        """The inputs of each task that must run, until it has a save request."""
         self._data_paths: dict[Key, Traits] = {}
         self._priorities: dict[Key, int] = {}
         self._impure: set[Key] = set()
@@ -199,7 +199,7 @@ class ResumePlan:
             reasons.update({_REDRAWN: lost_hits} if lost_hits else {})
             job.has_other_tasks |= lost_hits > 0
             self._redo_effects(needed)
-        self._unticketed = {key: self._tasks[key][1] for key in (needed if job.is_resuming else self._tasks)}
+        self._without_request = {key: self._tasks[key][1] for key in (needed if job.is_resuming else self._tasks)}
         if job.files is not None:
             writes = {key: it.outputs for key, (_, _, it) in self._tasks.items() if it is not None and it.outputs}
             pending = [output for key in (running if writes else ()) for output in writes.pop(key, ())]
@@ -250,7 +250,7 @@ class ResumePlan:
             job.append(Kind.DRAWS, records.NO_KEY, draws)
         return search.running, search.lost_hits
 
-    # Tickets.
+    # Save requests.
 
     def _choose_priorities(self) -> None:
         priorities, tasks = self._priorities, self._tasks
@@ -299,7 +299,7 @@ class ResumePlan:
         return key in self._keys and (type(key) is str or self._priorities.get(key) == Priority.ALWAYS)
 
     def ticket(self, key: Key, steps: list[Key] | None) -> bytes | None:
-        """The ticket of a task, which may be fused from several steps."""
+        """The save request of a task, which may be fused from several steps."""
         steps = steps or [key]
         self._absorb_inputs(steps)
         priority = self._priorities.get(key) if key in self._keys else Priority.NEVER
@@ -313,7 +313,7 @@ class ResumePlan:
             outputs = {self._places[it].key: self._files[it].outputs for it in known if self._files[it].outputs}
             files = KnownFiles(named.paths, outputs)
         is_writer = bool(self._writers) and not self._writers.isdisjoint(steps)
-        return identity.encode_ticket(self._job, self._receipts_of(steps), priority, files, is_writer)
+        return identity.encode_save_request(self._job, self._receipts_of(steps), priority, files, is_writer)
 
     def _receipts_of(self, keys: Iterable[Key]) -> bytes:
         places, record_keys = self._places, self._keys
@@ -326,12 +326,12 @@ class ResumePlan:
         )
 
     def _absorb_inputs(self, steps: list[Key]) -> None:
-        """Tasks get their tickets after their inputs. So an input without one is not going to run as it was planned."""
-        unticketed, absorbed = self._unticketed, []
-        pending = [name for step in steps for name in unticketed.pop(step, ())]
-        while pending := [name for name in dict.fromkeys(pending) if name in unticketed]:
+        """Tasks get their save requests after their inputs. So an input without one will not run as planned."""
+        without_request, absorbed = self._without_request, []
+        pending = [name for step in steps for name in without_request.pop(step, ())]
+        while pending := [name for name in dict.fromkeys(pending) if name in without_request]:
             absorbed += pending
-            pending = [name for key in pending for name in unticketed.pop(key)]
+            pending = [name for key in pending for name in without_request.pop(key)]
         if absorbed and (receipts := self._receipts_of(absorbed)):
             self._job.append(Kind.ABSORBED, records.NO_KEY, receipts)
 

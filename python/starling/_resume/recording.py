@@ -1,4 +1,4 @@
-"""`Recording`: observes one execution of a call that has a ticket, and writes its records."""
+"""`Recording`: observes one execution of a call that has a save request, and writes its records."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from typing import Any, Final
 from starling._core import task_context
 from starling._protocol.wire import Buffer, Received
 from starling._resume import saving
-from starling._resume.journal import records, tickets
+from starling._resume.journal import records, save_requests
 from starling._resume.journal.records import Kind
-from starling._resume.journal.tickets import Priority
+from starling._resume.journal.save_requests import Priority
 from starling._resume.observing import hooks, libraries, observer, stamps, zarr_writes
 from starling._resume.observing.accesses import Accesses
 from starling._resume.observing.observer import Unobserved
@@ -30,16 +30,16 @@ _module_count = 0
 class Recording:
     """It begins with its construction, and ends with :meth:`close`, on the task's thread."""
 
-    __slots__ = ("_accesses", "_call", "_files", "_obstacle", "_started", "_states", "_stream", "_thread", "_ticket")
+    __slots__ = ("_accesses", "_call", "_files", "_obstacle", "_request", "_started", "_states", "_stream", "_thread")
 
     def __init__(self, call: Received) -> None:
-        self._call, self._ticket, self._thread = call, tickets.read(call), threading.get_ident()
-        self._stream = saving.saver.stream(self._ticket.destination)
+        self._call, self._request, self._thread = call, save_requests.read(call), threading.get_ident()
+        self._stream = saving.saver.stream(self._request.destination)
         self._accesses: Accesses | None = None
         self._obstacle: str | None = None
-        self._files = tickets.NO_FILES
+        self._files = save_requests.NO_FILES
         self._states: dict[bytes, list[Any]] = {}
-        if self._ticket.pickled_files:
+        if self._request.pickled_files:
             self._prepare_files()
         if task_context.client_threads:
             task_context.client_threads.discard(self._thread)
@@ -50,7 +50,7 @@ class Recording:
 
     def _prepare_files(self) -> None:
         try:
-            self._files = self._ticket.load_files()
+            self._files = self._request.load_files()
             with Unobserved():
                 self._states = {key: [it.before() for it in outputs] for key, outputs in self._files.outputs.items()}
                 self.accesses().name_files(self._files.named)
@@ -59,11 +59,11 @@ class Recording:
 
     def accesses(self) -> Accesses:
         if self._accesses is None:
-            flags, folders = self._ticket.flags, None
-            if flags & tickets.IS_KNOWN_WRITER:
+            flags, folders = self._request.flags, None
+            if flags & save_requests.IS_KNOWN_WRITER:
                 # Where a writer that always runs has its files is not known.
                 folders = [it.folder_url for outputs in self._files.outputs.values() for it in outputs] or ["/"]
-            self._accesses = Accesses(self._stream.log_change, bool(flags & tickets.MAY_KEEP_STATE), folders)
+            self._accesses = Accesses(self._stream.log_change, bool(flags & save_requests.MAY_KEEP_STATE), folders)
             self._accesses.guards = self._files.guards
         return self._accesses
 
@@ -72,27 +72,27 @@ class Recording:
         seconds = time.perf_counter() - self._started
         if observer.running.pop(self._thread, None) is None:
             return
-        ticket, writer = self._ticket, self._stream.writer
+        request, writer = self._request, self._stream.writer
         if len(sys.modules) != _module_count:
             _note_native_packages()
-        if (obstacle := self._find_obstacle()) and ticket.receipts:
+        if (obstacle := self._find_obstacle()) and request.receipts:
             writer.append(
-                Kind.VOLATILE, ticket.receipts[-records.RECEIPT.size :][: records.KEY_BYTES], obstacle.encode()
+                Kind.VOLATILE, request.receipts[-records.RECEIPT.size :][: records.KEY_BYTES], obstacle.encode()
             )
-        receipts = b"" if obstacle else ticket.receipts
+        receipts = b"" if obstacle else request.receipts
         if self._accesses is None:
             writer.append_receipts(self._stream.state(), receipts)
         else:
             receipts = self._write_execution(self._accesses, receipts, seconds >= _SYNC_AFTER_SECONDS)
-        if receipts and pieces and ticket.priority != _NEVER:
+        if receipts and pieces and request.priority != _NEVER:
             if self._accesses is not None and self._accesses.has_changes:
-                ticket = ticket._replace(priority=max(ticket.priority, Priority.SHARED_DRAW))
+                request = request._replace(priority=max(request.priority, Priority.SHARED_DRAW))
                 seconds = max(seconds, _FLUSH_AFTER_SECONDS)
-            saving.saver.offer(ticket, self._call, pieces, seconds)
+            saving.saver.offer(request, self._call, pieces, seconds)
         if (
             seconds >= _FLUSH_AFTER_SECONDS
-            or not ticket.flags & tickets.IS_PREFIX
-            or ticket.priority == Priority.ALWAYS
+            or not request.flags & save_requests.IS_PREFIX
+            or request.priority == Priority.ALWAYS
         ):
             writer.flush()
 

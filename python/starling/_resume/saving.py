@@ -1,4 +1,4 @@
-"""Saves the results of the calls that have a ticket, if that is worth its time.
+"""Saves the results of the calls that have a save request, if that is worth its time.
 
 A result is saved at once if its task took much longer than saving it takes. Other small results wait in a backlog, of
 which a thread saves a bounded number per second. Other large ones are paid for by a share of the time of all tasks.
@@ -24,7 +24,7 @@ from starling._protocol.wire import Buffer, Received
 from starling._resume.journal import records
 from starling._resume.journal.executions import Change, State
 from starling._resume.journal.records import Kind, ValueInfo
-from starling._resume.journal.tickets import Priority, Ticket
+from starling._resume.journal.save_requests import Priority, SaveRequest
 from starling._resume.journal.writer import SYNC_SECONDS, Destination, Writer
 from starling._resume.observing import observer
 from starling._resume.observing.observer import Unobserved
@@ -87,26 +87,26 @@ class Saver:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._streams: dict[bytes, _Stream] = {}
-        # A ticket, the first buffer of its call, the pickle of the result, and the task's duration.
-        self._backlog: collections.deque[tuple[Ticket, bytes, Buffer, float]] = collections.deque()
+        # A save request, the first buffer of its call, the pickle of the result, and the task's duration.
+        self._backlog: collections.deque[tuple[SaveRequest, bytes, Buffer, float]] = collections.deque()
         self._backlog_bytes = 0
         self._credit_seconds = _DRAW_CREDIT_SECONDS
         self._has_thread = self._was_used = False
 
-    def offer(self, ticket: Ticket, call: Received, pieces: Sequence[Buffer], seconds: float) -> None:
+    def offer(self, request: SaveRequest, call: Received, pieces: Sequence[Buffer], seconds: float) -> None:
         """Saves a result, if that is worth its time."""
         is_small = len(pieces) == 1 and len(pieces[0]) <= records.INLINE_BYTES_MAX
-        if is_small and seconds < _BACKLOG_SECONDS_MAX and ticket.priority != _ALWAYS:
+        if is_small and seconds < _BACKLOG_SECONDS_MAX and request.priority != _ALWAYS:
             first = call if isinstance(call, bytes) else call.pieces()[0]
             if type(first) is bytes and len(first) <= _BACKLOG_CALL_BYTES_MAX:
                 if self._backlog_bytes < _BACKLOG_BYTES_MAX:
                     self._backlog_bytes += len(first) + len(pieces[0]) + _BACKLOG_ENTRY_BYTES
-                    self._backlog.append((ticket, first, pieces[0], seconds))
+                    self._backlog.append((request, first, pieces[0], seconds))
                 return
-        if self._can_afford(ticket.priority, sum(map(len, pieces)), seconds):
+        if self._can_afford(request.priority, sum(map(len, pieces)), seconds):
             bundle = bundle_format.running.get()
             info = ValueInfo(_label_of(call), seconds, list(bundle.sources if bundle else ()))
-            self.stream(ticket.destination).writer.append_value(ticket.value_key, info, pieces)
+            self.stream(request.destination).writer.append_value(request.value_key, info, pieces)
 
     def _can_afford(self, priority: int, size: int, seconds: float) -> bool:
         cost = _RECORD_SECONDS + size / _BYTES_PER_SECOND
@@ -167,10 +167,10 @@ class Saver:
     def _save_backlog(self, count: int) -> None:
         with contextlib.suppress(IndexError):
             for _ in range(count):
-                ticket, call, pickled, seconds = self._backlog.popleft()
+                request, call, pickled, seconds = self._backlog.popleft()
                 self._backlog_bytes -= len(call) + len(pickled) + _BACKLOG_ENTRY_BYTES
                 info = ValueInfo(_label_of(call), seconds)
-                self.stream(ticket.destination).writer.append_value(ticket.value_key, info, [pickled])
+                self.stream(request.destination).writer.append_value(request.value_key, info, [pickled])
         if not self._backlog:
             # Threads update the sum without a lock.
             self._backlog_bytes = 0

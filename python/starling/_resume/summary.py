@@ -26,7 +26,7 @@ class Difference(NamedTuple):
 
 @dataclasses.dataclass
 class Summary:
-    """The counts of one run. Only `Job` changes it."""
+    """The counts of one run. Only `JournalRun` changes it."""
 
     run: int = 1
     tasks: int = 0

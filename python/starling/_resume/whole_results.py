@@ -17,9 +17,9 @@ from starling._resume.fingerprints.describing import NOT_A_TASK, Describer
 from starling._resume.fingerprints.hashing import Hasher
 from starling._resume.fingerprints.identity import Traits
 from starling._resume.fingerprints.rules import NotResumableError
-from starling._resume.job import Job
 from starling._resume.journal import loading
 from starling._resume.journal.records import Extent, ValueInfo, digest
+from starling._resume.journal_run import JournalRun
 from starling._resume.observing import stamps
 
 _SAVED_SECONDS_MIN: Final = 0.1
@@ -27,7 +27,9 @@ _SAVED_BYTES_PER_SECOND: Final = 10e6
 """A result is saved if the computation took a second for so many of its bytes."""
 
 
-def fingerprint_collections(job: Job, session: Session, collections: Sequence[Any], with_stamps: bool) -> bytes | None:
+def fingerprint_collections(
+    job: JournalRun, session: Session, collections: Sequence[Any], with_stamps: bool
+) -> bytes | None:
     """A hash of what computes these collections, without the draws of their impure tasks, and with or without the
     stamps of their input files. `None` if they cannot be resumed. Nothing is submitted, except by Dask's optimizer."""
     lowered, _ = graphs.lower_collections(list(collections), optimize_graph=False, finalize=False)
@@ -59,7 +61,7 @@ def _fingerprint_graph(describer: Describer, keys: list[Any], traits: Traits) ->
     return digest(b"\n".join([*parts, b"%a" % [numbers[key] for key in keys]]))
 
 
-def compute_frames(job: Job, session: Session, roots: list[Any], compute: Callable[[], Any]) -> Any:
+def compute_frames(job: JournalRun, session: Session, roots: list[Any], compute: Callable[[], Any]) -> Any:
     """Returns `compute()`, which may use the engine, or its result in an earlier run.
 
     The rows of a query need not have the same partitions in each run, so nothing less than the whole can be reused.
@@ -98,7 +100,7 @@ def compute_frames(job: Job, session: Session, roots: list[Any], compute: Callab
     return results
 
 
-def _save(job: Job, key: bytes, results: Any, seconds: float) -> None:
+def _save(job: JournalRun, key: bytes, results: Any, seconds: float) -> None:
     from dask.sizeof import sizeof
 
     if not identity.current_annotation() and sizeof(results) > seconds * _SAVED_BYTES_PER_SECOND:
@@ -111,7 +113,7 @@ def _save(job: Job, key: bytes, results: Any, seconds: float) -> None:
     job.writer.flush()
 
 
-def _find_key(job: Job, session: Session, roots: list[Any]) -> tuple[bytes, dict[str, str | None]]:
+def _find_key(job: JournalRun, session: Session, roots: list[Any]) -> tuple[bytes, dict[str, str | None]]:
     """Hashes the operations, and the tasks of the sources, which name their files. Also returns their stamps."""
     hasher, traits = Hasher(job), Traits()
     hashes: dict[int, str] = {}

@@ -216,7 +216,7 @@ class Slot:
                 self._uses[thread] = [importer.Use(bundle, notify_sender, attachment.sets_up)]
             elif importer.has_unused:
                 importer.hide_unused()
-            if flags & call_format.TICKET_FLAGS == call_format.HAS_TICKET:
+            if flags & call_format.SAVE_REQUEST_FLAGS == call_format.HAS_SAVE_REQUEST:
                 recording = _recording_class()(whole_call)
             if plugin_host.observers and (key := task_keys.observed_key(whole_call)) is not None:
                 with plugin_host.observed(key):

@@ -18,7 +18,7 @@ from starling.local_cluster import LocalCluster
 
 if TYPE_CHECKING:
     from starling._core.session import Session
-    from starling._resume.job import Job
+    from starling._resume.journal_run import JournalRun
 
 
 class ResumeMethods(ClientBase):
@@ -59,11 +59,11 @@ class ResumeMethods(ClientBase):
         if location is None and (job is None or not job.belongs_to_process()):
             return
         from starling._resume.dask_io import rule_tables
-        from starling._resume.job import Job, Options
         from starling._resume.journal.folder import open_folder
+        from starling._resume.journal_run import JournalRun, Options
 
         if location is not None and (job is None or open_folder(location).location != job.root.location):
-            job = Job(Options(location, limit, resume_anyway, start_over))
+            job = JournalRun(Options(location, limit, resume_anyway, start_over))
         assert job is not None
         if job.files is None:
             rule_tables.install(job)
@@ -95,7 +95,7 @@ class ResumeMethods(ClientBase):
         return whole_results.compute_frames(job, self._session, roots, compute)
 
 
-def _publish_summary(session: Session, job: Job) -> None:
+def _publish_summary(session: Session, job: JournalRun) -> None:
     summary = job.summary
     # A URL may have credentials before its host, or in its query.
     journal = re.sub(r"(://)[^/]*@", r"\1", job.root.location)

@@ -14,13 +14,13 @@ from starling._resume.summary import FINISH_ANYWAY, enumerate_files
 from starling.errors import ResumeError
 
 if TYPE_CHECKING:
-    from starling._resume.job import Job
+    from starling._resume.journal_run import JournalRun
 
 IS_LAZY: Final = "has a call that returns before its tasks run"
 
 
 class OmittedCalls:
-    def __init__(self, job: Job, targets: Targets) -> None:
+    def __init__(self, job: JournalRun, targets: Targets) -> None:
         self._job, self._targets = job, targets
         urls = [] if job.options.resume_anyway else target_notes.find(target_notes.WRITTEN, job.contents.notes.values())
         self._earlier = [Target(job, Location(url)) for url in urls]

@@ -16,7 +16,7 @@ from starling._resume.dask_io.tracker import tracker_of
 from starling._resume.fingerprints.rules import COMPUTED, Call, Effect, NotResumableError
 
 if TYPE_CHECKING:
-    from starling._resume.job import Job
+    from starling._resume.journal_run import JournalRun
 
 T = TypeVar("T")
 
@@ -64,7 +64,7 @@ def describe_location(location: Location) -> Any:
     return location.url.encode(errors="surrogatepass"), None if is_plain else location.fs
 
 
-def _stamp(job: Job, file: Location) -> Any:
+def _stamp(job: JournalRun, file: Location) -> Any:
     folder, name = file.split()
     try:
         (stamp,) = tracker_of(job).stamp_inputs(folder, [name])
@@ -87,7 +87,7 @@ def describe_open_file(file: Any) -> Any:
     return location, "b" in file.mode, file.compression, file.encoding, file.errors, file.newline
 
 
-def _read_open_file(job: Job, call: Call) -> Effect | None:
+def _read_open_file(job: JournalRun, call: Call) -> Effect | None:
     files = list(filter(is_open_file, call.args))
     if len(files) != 1:
         return None
@@ -95,7 +95,7 @@ def _read_open_file(job: Job, call: Call) -> Effect | None:
     return Effect(without_computed(args, call.kwargs), _stamp(job, Location.of(files[0].path, files[0].fs)))
 
 
-def _parse_csv(job: Job, call: Call) -> Effect | None:
+def _parse_csv(job: JournalRun, call: Call) -> Effect | None:
     """Each task has the first rows of the first file, and uses only their types."""
     head: Any = call.kwargs.get("head")
     if not hasattr(head, "iloc"):
@@ -104,7 +104,7 @@ def _parse_csv(job: Job, call: Call) -> Effect | None:
     return Effect(without_computed(call.args, {**call.kwargs, "head": empty}))
 
 
-def _read_json(job: Job, call: Call) -> Effect | None:
+def _read_json(job: JournalRun, call: Call) -> Effect | None:
     """Each task has the paths of all files as a dtype, and uses that only for the column of paths."""
     if len(call.args) > 6 and not call.args[4]:
         call = call._replace(args=[*call.args[:6], None, *call.args[7:]])
@@ -118,7 +118,7 @@ def without_computed(args: Any, kwargs: Any) -> Any:
     return *map(known, args), *((name, known(kwargs[name])) for name in sorted(kwargs))
 
 
-def _describe_lazy_file(job: Job, file: Any) -> Any:
+def _describe_lazy_file(job: JournalRun, file: Any) -> Any:
     """For an `OpenFile`, or an open file of fsspec, that some other function takes."""
     if set(file.mode) - set("rbt"):
         raise NotResumableError("a task takes a file that is open for writing")
@@ -130,7 +130,7 @@ def _describe_lazy_file(job: Job, file: Any) -> Any:
 # Parquet.
 
 
-def _read_parquet(job: Job, call: Call) -> Effect:
+def _read_parquet(job: JournalRun, call: Call) -> Effect:
     (parts,) = call.args
     if parts is COMPUTED:
         raise NotResumableError("another task chooses the files of read_parquet")
@@ -141,7 +141,7 @@ def _read_parquet(job: Job, call: Call) -> Effect:
     return Effect((options, parts, *map(describe_location, files)), [_stamp(job, file) for file in files])
 
 
-def _describe_fragment(job: Job, wrapper: Any) -> Any:
+def _describe_fragment(job: JournalRun, wrapper: Any) -> Any:
     """For `read_parquet(filesystem="arrow")`."""
     fragment = wrapper.fragment
     file = Location.of(fragment.path, fragment.filesystem)
@@ -182,7 +182,7 @@ def _find_zarr_source(value: Any) -> ZarrSource | None:
     return ZarrSource(source.array, source.folder, wrapper, keeps_index)
 
 
-def _read_block(job: Job, call: Call) -> Effect | None:
+def _read_block(job: JournalRun, call: Call) -> Effect | None:
     if len(call.args) < 2 or call.args[0] is COMPUTED or (source := find_zarr_source(call.args[0])) is None:
         return None
     index = call.args[1]
@@ -192,7 +192,7 @@ def _read_block(job: Job, call: Call) -> Effect | None:
     return Effect((identity, source.array.shape), _stamp_all_chunks(job, source))
 
 
-def _stamp_all_chunks(job: Job, source: ZarrSource) -> Any:
+def _stamp_all_chunks(job: JournalRun, source: ZarrSource) -> Any:
     def stamp() -> Any:
         if source.folder is None:
             tracker_of(job).last_input = f"the array {source.array.path} of Icechunk"
@@ -204,7 +204,7 @@ def _stamp_all_chunks(job: Job, source: ZarrSource) -> Any:
     return once_per_submission("chunks", source.array, stamp)
 
 
-def _describe_zarr_array(job: Job, array: Any) -> Any:
+def _describe_zarr_array(job: JournalRun, array: Any) -> Any:
     """For an array that some other function takes."""
     if not array.read_only:
         raise NotResumableError("a task takes a Zarr array that it can write to: if it only reads, use mode='r'")

@@ -15,11 +15,11 @@ from starling._resume.journal.records import digest
 if TYPE_CHECKING:
     from inspect import BoundArguments
 
-    from starling._resume.job import Job
+    from starling._resume.journal_run import JournalRun
 
 
 class Run(NamedTuple):
-    job: Job
+    job: JournalRun
     fingerprint_collections: Callable[[Sequence[Any], bool], bytes | None]
 
     @property

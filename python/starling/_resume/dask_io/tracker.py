@@ -25,14 +25,14 @@ from starling._resume.summary import START_OVER, enumerate_files, overwritten_in
 from starling.errors import ResumeError
 
 if TYPE_CHECKING:
-    from starling._resume.job import Job
+    from starling._resume.journal_run import JournalRun
 
 _OVERWRITES_INPUT: Final = "overwrites input"
 _MANIFEST_FOLDER: Final = "manifests in "
 
 
 class FileTracker:
-    def __init__(self, job: Job) -> None:
+    def __init__(self, job: JournalRun) -> None:
         self.targets = Targets(job)
         self.omitted_calls = OmittedCalls(job, self.targets)
         self.has_lost_notes = job.has_lost_notes
@@ -110,7 +110,7 @@ class FileTracker:
                 f"remove any rows that it has added, {START_OVER}"
             )
 
-    def _warn_of_stale_files(self, job: Job) -> None:
+    def _warn_of_stale_files(self, job: JournalRun) -> None:
         """They are not removed, since the program may have skipped the calls that wrote them."""
         folders = {dataset_id(folder): (folder, names) for folder, names in self._numbered_files.values()}
         stale: set[str] = set()
@@ -126,7 +126,7 @@ class FileTracker:
             )
             show_warning(text.translate(CONTROL_ESCAPES))
 
-    def finish(self, job: Job) -> None:
+    def finish(self, job: JournalRun) -> None:
         """Removes what earlier runs have written, and this one has not, from the targets that the job has replaced."""
         self.omitted_calls.check_finish()
         self._warn_of_stale_files(job)
@@ -158,7 +158,7 @@ def earlier_manifests(target: Target) -> list[str]:
     return [name for name in target.leftovers if posixpath.dirname(name) in folders] if folders else []
 
 
-def tracker_of(job: Job) -> FileTracker:
+def tracker_of(job: JournalRun) -> FileTracker:
     assert job.files is not None
     return job.files
 

@@ -14,12 +14,12 @@ from starling._resume.fingerprints import rules
 from starling._resume.fingerprints.rules import COMPUTED, Call, Effect
 
 if TYPE_CHECKING:
-    from starling._resume.job import Job
+    from starling._resume.journal_run import JournalRun
 
 _ARROW_ENGINE: Final = "dask:ArrowDatasetEngine"
 
 
-def _store_block(job: Job, call: Call) -> Effect | None:
+def _store_block(job: JournalRun, call: Call) -> Effect | None:
     """For `da.store` into a Zarr array, on which all kinds of `to_zarr` are built."""
     from dask.array.optimization import fuse_slice
 
@@ -43,7 +43,7 @@ def _store_block(job: Job, call: Call) -> Effect | None:
     return Effect(identity, outputs=ZarrChunks(source.folder, chunks.names, is_verifiable))
 
 
-def _write_parquet(job: Job, call: Call) -> Effect:
+def _write_parquet(job: JournalRun, call: Call) -> Effect:
     writer, (frame, (number,)) = call.function, call.args
     name = parquet_file_name(writer.name_function, number + writer.i_offset)
     folder, is_known = Location.of(writer.path, writer.fs), rules.name_of(writer.engine) == _ARROW_ENGINE
@@ -53,7 +53,7 @@ def _write_parquet(job: Job, call: Call) -> Effect:
     return Effect(identity, outputs=outputs)
 
 
-def _write_parquet_with_manifest(job: Job, call: Call) -> Effect:
+def _write_parquet_with_manifest(job: JournalRun, call: Call) -> Effect:
     """For the task of `_shuffle/frames/stale_files.py`, whose folder is another in each run."""
     writer, frame, number, manifest_folder = call.args
     effect = _write_parquet(job, Call(writer, (frame, (number,)), {}))
@@ -66,16 +66,16 @@ def parquet_file_name(name_function: Any, number: int) -> str:
     return f"part.{number}.parquet" if name_function is None else str(name_function(number))
 
 
-def _apply(job: Job, call: Call) -> Effect | None:
+def _apply(job: JournalRun, call: Call) -> Effect | None:
     is_metadata = bool(call.args) and rules.name_of(call.args[0]) == f"{_ARROW_ENGINE}.write_metadata"
     return Effect("_metadata", outputs=NO_RECORD) if is_metadata else None
 
 
-def _close_store(job: Job, call: Call) -> Effect | None:
+def _close_store(job: JournalRun, call: Call) -> Effect | None:
     return Effect("close", outputs=NO_RECORD) if type(call.args[-1]).__name__ == "ZarrStore" else None
 
 
-def _write_open_file(job: Job, call: Call) -> Effect | None:
+def _write_open_file(job: JournalRun, call: Call) -> Effect | None:
     """For `to_csv`, `to_json` and `to_textfiles`."""
     if len(call.args) < 2 or not read_rules.is_open_file(file := call.args[1]):
         return None
@@ -87,7 +87,7 @@ def _write_open_file(job: Job, call: Call) -> Effect | None:
     return Effect(without_computed(args, call.kwargs), outputs=folder.fs and NumberedFiles(folder, [name]))
 
 
-def _save_array(job: Job, call: Call) -> Effect | None:
+def _save_array(job: JournalRun, call: Call) -> Effect | None:
     """For `to_npy_stack`."""
     if not (call.args and isinstance(path := call.args[0], str) and path.endswith(".npy")):
         return None

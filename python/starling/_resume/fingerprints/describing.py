@@ -23,7 +23,7 @@ from starling._resume.fingerprints.identity import Traits
 from starling._resume.journal.records import digest
 
 if TYPE_CHECKING:
-    from starling._resume.job import Job
+    from starling._resume.journal_run import JournalRun
 
 Description: TypeAlias = tuple[bytes | None, Sequence[Key], Traits | None]
 """What identifies a task apart from its inputs, its inputs in a canonical order, and its traits, if it has any.
@@ -45,7 +45,7 @@ class Describer:
     """Describes the tasks of one graph."""
 
     def __init__(
-        self, job: Job, session: Session, nodes: Mapping[Key, GraphNode], existing: Mapping[Key, ClusterTask]
+        self, job: JournalRun, session: Session, nodes: Mapping[Key, GraphNode], existing: Mapping[Key, ClusterTask]
     ) -> None:
         self._job, self._session, self._nodes, self._existing = job, session, nodes, existing
         self.hasher = Hasher(job)

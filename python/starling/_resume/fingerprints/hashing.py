@@ -28,7 +28,7 @@ from starling._resume.journal.records import KEY_BYTES, digest
 from starling._resume.observing.callers import is_users_file, is_users_module
 
 if TYPE_CHECKING:
-    from starling._resume.job import Job
+    from starling._resume.journal_run import JournalRun
 
 NUMBERS: Final = frozenset((type(None), bool, int, float, complex))
 _ITEMS_MAX: Final = 32
@@ -108,7 +108,7 @@ def fingerprint_of(task: Task, facts: Facts) -> bytes:
 class Hasher:
     """It remembers objects by identity, so it must not outlive one submission."""
 
-    def __init__(self, job: Job) -> None:
+    def __init__(self, job: JournalRun) -> None:
         self._job = job
         if job.files is not None:
             job.files.begin_submission()

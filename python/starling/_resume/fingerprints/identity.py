@@ -11,14 +11,14 @@ from starling._core.session import Session
 from starling._resume.fingerprints import rules
 from starling._resume.fingerprints.hashing import Facts, Hasher, looks_like_path
 from starling._resume.fingerprints.rules import Call, Effect, NotResumableError
-from starling._resume.journal import tickets
+from starling._resume.journal import save_requests
 from starling._resume.journal.executions import Execution
 from starling._resume.journal.records import RECEIPT, Kind, digest, in_epoch
-from starling._resume.journal.tickets import KnownFiles, Outputs
+from starling._resume.journal.save_requests import KnownFiles, Outputs
 from starling._resume.summary import Difference
 
 if TYPE_CHECKING:
-    from starling._resume.job import Job
+    from starling._resume.journal_run import JournalRun
 
 OPTED_OUT: Final = "a task is annotated with resume=False"
 
@@ -53,7 +53,7 @@ def has_rule(function: Any) -> bool:
     return bool(rules.CALL_RULES) and rules.name_of(function) in rules.CALL_RULES
 
 
-def apply_rule(job: Job, hasher: Hasher, call: Call, traits: Traits) -> bytes | None:
+def apply_rule(job: JournalRun, hasher: Hasher, call: Call, traits: Traits) -> bytes | None:
     """For a function that has a rule: the encoded identity of a call, or `None` if the rule declines."""
     while type(call.function) is functools.partial:
         function, args, kwargs = call
@@ -97,7 +97,7 @@ class Place(NamedTuple):
         return RECEIPT.pack(self.key, self.epoch)
 
 
-def add_input_stamps(job: Job, fingerprint: bytes, traits: Traits) -> bytes:
+def add_input_stamps(job: JournalRun, fingerprint: bytes, traits: Traits) -> bytes:
     """For the files of known readers."""
     if not traits.input_stamps:
         return fingerprint
@@ -108,7 +108,7 @@ def add_input_stamps(job: Job, fingerprint: bytes, traits: Traits) -> bytes:
     return digest(fingerprint + stamps)
 
 
-def locate(job: Job, session: Session, fingerprint: bytes, traits: Traits) -> Place:
+def locate(job: JournalRun, session: Session, fingerprint: bytes, traits: Traits) -> Place:
     """Combines a fingerprint with the state of what the task has touched."""
     key = add_input_stamps(job, fingerprint, traits)
     if not job.is_resuming:
@@ -118,11 +118,13 @@ def locate(job: Job, session: Session, fingerprint: bytes, traits: Traits) -> Pl
     return Place(key, epoch, effects)
 
 
-def encode_ticket(job: Job, receipts: bytes, priority: int, files: KnownFiles, is_known_writer: bool) -> bytes | None:
-    flags = tickets.MAY_KEEP_STATE * job.may_keep_state | tickets.IS_KNOWN_WRITER * is_known_writer
+def encode_save_request(
+    job: JournalRun, receipts: bytes, priority: int, files: KnownFiles, is_known_writer: bool
+) -> bytes | None:
+    flags = save_requests.MAY_KEEP_STATE * job.may_keep_state | save_requests.IS_KNOWN_WRITER * is_known_writer
     if guards := job.undo.guards():
         files = files._replace(guards=guards)
-    return tickets.encode(receipts, priority, flags, job.destination, files) if job.is_saving else None
+    return save_requests.encode(receipts, priority, flags, job.destination, files) if job.is_saving else None
 
 
 def current_annotation() -> Any:

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling._protocol.portable_functions import PortableFunction
 from starling._resume.fingerprints.released_names import released_name
-from starling._resume.journal.tickets import Outputs
+from starling._resume.journal.save_requests import Outputs
 
 if TYPE_CHECKING:
-    from starling._resume.job import Job
+    from starling._resume.journal_run import JournalRun
 
 COMPUTED: Final = object()
 """Stands for an argument that is the result of another task or call."""
@@ -44,9 +44,9 @@ class Effect(NamedTuple):
     """What it writes. The task and its dependents are skipped only while these are intact."""
 
 
-CALL_RULES: Final[dict[str, Callable[[Job, Call], Effect | None]]] = {}
+CALL_RULES: Final[dict[str, Callable[[JournalRun, Call], Effect | None]]] = {}
 """Called for each call of the function, each time that it is submitted. `None` declines."""
-OBJECT_RULES: Final[dict[str, Callable[[Job, Any], Any]]] = {}
+OBJECT_RULES: Final[dict[str, Callable[[JournalRun, Any], Any]]] = {}
 """Called for the instances of a class and its subclasses, at any depth. The result is hashed instead of the object."""
 
 _WRITES: Final = "{} writes, and its output cannot be verified"
@@ -98,16 +98,16 @@ def name_of(value: Any) -> str:
     return f"{'starling' if package == 'distributed' else package}:{getattr(value, '__qualname__', '')}"
 
 
-def _describe_lock(job: Job, lock: Any) -> str:
+def _describe_lock(job: JournalRun, lock: Any) -> str:
     return "lock"
 
 
-def _describe_file_manager(job: Job, manager: Any) -> Any:
+def _describe_file_manager(job: JournalRun, manager: Any) -> Any:
     """The last item of the state is a random id."""
     return manager.__getstate__()[:5]
 
 
-def _describe_portable(job: Job, function: Any) -> Any:
+def _describe_portable(job: JournalRun, function: Any) -> Any:
     """One of Starling's own functions, whose pickle depends on the hash seed."""
     return released_name(function.__name__, vars(function).get("__module__"))
 

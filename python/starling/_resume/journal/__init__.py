@@ -1,1 +1,1 @@
-"""The files of a journal, and the tickets by which a client asks workers to write to it."""
+"""The files of a journal, and the save requests by which a client asks workers to write to it."""

@@ -95,7 +95,7 @@ class Unobserved:
 this_thread: Final = _Thread()
 memory: Final = Memory()
 running: Final[dict[int, Task]] = {}
-"""The tasks that have a ticket, by thread."""
+"""The tasks that have a save request, by thread."""
 scripts: Final[list[Callable[..., None]]] = []
 """Called with the caller, the action and the arguments of each access of the script."""
 open_outputs: Final[set[str]] = set()

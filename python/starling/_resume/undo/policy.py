@@ -16,14 +16,14 @@ from starling._resume.undo.databases import Databases
 from starling.errors import ResumeError
 
 if TYPE_CHECKING:
-    from starling._resume.job import Job
+    from starling._resume.journal_run import JournalRun
 
 _SCRIPT_MEMORY_NOTE: Final = "the script's own state"
 _PROGRESS_NOTE: Final = "the script's own progress"
 
 
 class UndoPolicy:
-    def __init__(self, job: Job) -> None:
+    def __init__(self, job: JournalRun) -> None:
         self._job = job
         self.has_checked_files = False
         self._progress = job.read_note(_PROGRESS_NOTE)

@@ -1,5 +1,5 @@
-"""A ticket asks a worker to observe a call, and to save its result. It is a trailer of the call's first buffer, before
-that with the key, and a flag in the header announces it. Workers of earlier releases ignore both."""
+"""A save request asks a worker to observe a call, and to save its result. It is a trailer of the call's first buffer,
+before that with the key, and a flag in the header announces it. Workers of earlier releases ignore both."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Priority(enum.IntEnum):
 
 
 class Outputs(Protocol):
-    """What a task of a known writer writes. The object is pickled with the task's ticket."""
+    """What a task of a known writer writes. The object is pickled with the task's save request."""
 
     @property
     def name(self) -> str:
@@ -71,7 +71,7 @@ class KnownFiles(NamedTuple):
 NO_FILES: Final = KnownFiles()
 
 
-class Ticket(NamedTuple):
+class SaveRequest(NamedTuple):
     receipts: bytes
     """The key and the epoch of each step of the task, which the worker records once it has observed them."""
     priority: int
@@ -89,7 +89,11 @@ class Ticket(NamedTuple):
 
 
 def encode(receipts: bytes, priority: int, flags: int, destination: bytes, files: KnownFiles = NO_FILES) -> bytes:
-    body = _HEAD.pack(call_format.HAS_TICKET, priority, flags, len(receipts), len(destination)) + receipts + destination
+    body = (
+        _HEAD.pack(call_format.HAS_SAVE_REQUEST, priority, flags, len(receipts), len(destination))
+        + receipts
+        + destination
+    )
     if any(files):
         pieces = serialization.dumps(tuple(files))
         body += bytes(pieces[0]) if len(pieces) == 1 else serialization.dumps_by_value(tuple(files))
@@ -97,12 +101,12 @@ def encode(receipts: bytes, priority: int, flags: int, destination: bytes, files
 
 
 def announce(head: Buffer) -> bytes:
-    """Sets the flag in the common head of calls that each end with a ticket."""
-    return call_format.with_ticket(head, bytes([call_format.HAS_TICKET]))[:-1]
+    """Sets the flag in the common head of calls that each end with a save request."""
+    return call_format.with_save_request(head, bytes([call_format.HAS_SAVE_REQUEST]))[:-1]
 
 
-def read(call: Received) -> Ticket:
-    """The ticket of a call that has the flag."""
+def read(call: Received) -> SaveRequest:
+    """The save request of a call that has the flag."""
     piece, trailer = wire.pieces_of(call)[0], task_keys._END
     end = len(piece)
     length, marker = trailer.unpack_from(piece, end - trailer.size)
@@ -118,4 +122,4 @@ def read(call: Received) -> Ticket:
         at = len(call_format.GUARD) if piece[call_bundles._FLAGS_AT] & call_format.GUARDED else 0
         prefix, epoch = RECEIPT.unpack(receipts)
         receipts = RECEIPT.pack(digest(prefix + call_bundles.split_head(piece[at:start])[1]), epoch)
-    return Ticket(receipts, priority, flags, body[middle:end], body[end:])
+    return SaveRequest(receipts, priority, flags, body[middle:end], body[end:])

@@ -1,6 +1,6 @@
-"""Placeholders for the unsupported names that a library imports at the top of a module.
+"""Stubs for the unsupported names that a library imports at the top of a module.
 
-Most programs never reach the code that uses such a name, so the library should load. Calling a placeholder, or reading
+Most programs never reach the code that uses such a name, so the library should load. Calling a stub, or reading
 its attributes, gives the advice. Scripts, functions, and imports that have a fallback get the `ImportError` at once.
 """
 
@@ -33,7 +33,7 @@ class _Unsupported(abc.ABCMeta):
         return f"<{cls._starling_advice}>"
 
 
-def placeholder(module: str, member: str, message: str) -> Any:
+def stub(module: str, member: str, message: str) -> Any:
     """A class that stands for the member, and fails with this message when it is used."""
     members = {"__module__": module, "__class_getitem__": classmethod(lambda cls, _: cls), "_starling_advice": message}
     return _Unsupported(member, (Exception,), members)

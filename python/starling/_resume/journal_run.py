@@ -1,4 +1,4 @@
-"""`Job`: one run's hold on a journal, from its opening until the job is finished or the run ends."""
+"""`JournalRun`: one run's hold on a journal, from its opening until the job is finished or the run ends."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Options(NamedTuple):
     """True if the script has not begun yet."""
 
 
-class Job:
+class JournalRun:
     """Opens a journal. Raises `ResumeError` if that is in use or unsafe, or if its program or environment was
     another."""
 
@@ -75,7 +75,7 @@ class Job:
         """The classes that are sent with their code, by name."""
         self.functions: dict[Any, Any] = {}
         """A cache of `calls.py`."""
-        self.publish: Callable[[Job], None] | None = None
+        self.publish: Callable[[JournalRun], None] | None = None
         """Called every few seconds if the summary has changed."""
         self.files: FileTracker | None = None
         """Set by the first client."""
