@@ -101,6 +101,8 @@ nav:
       - command-line.md
   - Reference:
       - reference/python.md
+      - reference/python-setup.md
+      - reference/resume.md
       - reference/native-frames.md
       - reference/rust.md
       - reference/from-dask.md
