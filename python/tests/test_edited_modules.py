@@ -236,6 +236,11 @@ def test_a_change_by_an_import_is_reported_unless_workers_repeat_it(user: UserPr
     assert "the import of registering.extra has changed it" in user.run("warned.pop()")
 
 
+def test_the_traceback_of_a_failed_import_has_only_the_frames_of_the_user(user: UserProgram) -> None:
+    write_files(user.folder, {"failing.py": "1 / 0"})
+    assert "importlib._bootstrap" not in user.error_of("importlib.invalidate_caches(); import failing")
+
+
 HELPER = "import os\nRATE = 1\nOTHER = 0\ndef rate(): return RATE\n"
 IMPORTERS = {
     "name": ("from .helper import RATE as value", "value"),

@@ -98,8 +98,13 @@ def _track_variables(spec: ModuleSpec) -> None:
 
     def exec_module(module: types.ModuleType) -> None:
         vars(loader).pop("exec_module", None)
-        with variable_states.importing(spec.name, module, is_outermost=not _is_importing()):
-            loader.exec_module(module)
+        try:
+            with variable_states.importing(spec.name, module, is_outermost=not _is_importing()):
+                loader.exec_module(module)
+        except BaseException as error:
+            # Python hides the frames of importlib only if no other is among them.
+            error.__traceback__ = error.__traceback__ and error.__traceback__.tb_next
+            raise
 
     loader.exec_module = exec_module
 

@@ -176,8 +176,10 @@ def _hash_contents(value: Any, budget: Iterator[bool], depth: int) -> int:
         if issubclass(cls, _CONTAINERS):
             return _hash_items(value, budget, depth)
         if cls is getattr(sys.modules.get("numpy"), "ndarray", None):
+            _spend(budget, min(value.size, _ITEMS_MAX))
             return hash((value.shape, zlib.crc32(value.flat[:: value.size // _ITEMS_MAX + 1].tobytes())))
         if cls.__name__ in ("DataFrame", "Series") and cls.__module__.startswith("pandas"):
+            _spend(budget, _ITEMS_MAX // 10)
             sample = value.iloc[:: value.size // _OBJECTS_MAX + 1]
             return hash((value.shape, repr([it.tolist() for it in (*sample.axes, sample.to_numpy())])))
         if cls.__module__.partition(".")[0] in _VALUE_MODULES:
@@ -192,9 +194,15 @@ def _hash_items(container: Collection[Any], budget: Iterator[bool], depth: int) 
     items = tuple(itertools.islice(container, _ITEMS_MAX))
     classes = tuple(map(type, items))
     if _ATOMS.issuperset(classes):
+        _spend(budget, len(items))
         # -1 has the hash of -2.
         return hash((len(container), items, classes, items.count(-1) if int in classes or float in classes else 0))
     return hash((len(container), *(_hash(item, budget, depth + 1) for item in items[:_OBJECTS_MAX])))
+
+
+def _spend(budget: Iterator[bool], items: int) -> None:
+    """Counts items that are hashed in bulk, or many large containers in one variable would take seconds."""
+    collections.deque(itertools.islice(budget, items * _OBJECTS_MAX // (2 * _ITEMS_MAX)), maxlen=0)
 
 
 def _has_plain_attributes(cls: type) -> bool:
