@@ -62,6 +62,9 @@ def test_the_mean_of_large_integers_that_cancel_is_exact(rows):
     rows = dd.concat([rows[["k", "big"]], rows[["k"]].assign(big=2 - rows.big)])
     (by_group, total), _ = check(rows.groupby("k").big.mean(), rows.big.mean())
     assert set(by_group) == {total} == {1.0}
+    # Beside a median, Dask calls pandas, which rounds each term.
+    (both,), _ = check(rows.groupby("k").big.agg(["mean", "median"]))
+    assert set(both.iloc[:, 0]) == {0.0}
 
 
 def test_reductions_of_unsigned_and_nullable_columns(rows):

@@ -103,8 +103,9 @@ def may_widen_sum(dtype: Dtype) -> bool:
 
 def _float_aggregate(name: str, scope: Scope, column: Column) -> Column:
     text = f"{_FLOAT_FUNCTIONS[name]}({cast(column, FLOAT64).without_nan})"
-    if name == "mean" and column.kind is Kind.INTEGER and column.dtype.itemsize == 8:
-        # Dask sums integers exactly. A sum of doubles loses the small terms if large ones cancel.
+    is_wide_integer = column.kind is Kind.INTEGER and column.dtype.itemsize == 8
+    if name == "mean" and is_wide_integer and scope is not Scope.WHOLE_GROUPS:
+        # Dask's partial sums of integers are exact, unlike pandas' mean. Doubles lose small terms if large ones cancel.
         text = f"(CAST(sum(CAST({column.sql} AS DECIMAL(20, 0))) AS DOUBLE) / CAST(count({column.sql}) AS DOUBLE))"
     result = Column(f"coalesce({text}, 0)" if name == "sum" else text, FLOAT64, name != "sum", may_be_nan=True)
     if not is_numpy(column.dtype):
