@@ -8,11 +8,12 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::Instrument;
 
 use super::committer::{PendingRecord, Waiter};
@@ -32,6 +33,8 @@ use crate::suspicions::LOAD_PAUSE_MINUTES;
 
 /// The uncertainty of the leader's time at which a shard was assigned.
 const ASSIGNMENT_SLACK_MS: u64 = 1_000;
+/// The time after which a handler that is at an `await` counts as one that waits.
+const WAITING_AFTER: Duration = Duration::from_millis(250);
 /// The longest message of a panic that is sent to the caller, in characters.
 const PANIC_CHARS_MAX: usize = 1_000;
 
@@ -249,16 +252,40 @@ impl Runner {
         if activation.record.lock().mail_bytes > MAIL_BYTES_MAX {
             Box::pin(run.wait_for_commit()).await;
         }
-        let is_last = may_be_retry && run.is_last_attempt();
-        let turn = if is_last { Box::pin(self.node.host.runs.wait_for_turn()).await } else { None };
-        let marked = if may_be_retry { Box::pin(run.mark_attempt()).await } else { Ok(()) };
-        let handled = match marked {
-            Ok(()) => self.node.host.runs.track(run, self.invoke(activation, run, handler)).await,
-            Err(error) => Err(error),
+        match may_be_retry {
+            true => Box::pin(self.execute_again(activation, run, handler)).await,
+            false => {
+                run.finish(self.node.host.runs.track(run, self.invoke(activation, run, handler)).await, false).await
+            }
+        }
+    }
+
+    /// Runs a handler whose earlier attempt may have [killed its process](crate::suspicions).
+    async fn execute_again(
+        &self,
+        activation: &mut Activation,
+        run: &Arc<Run>,
+        handler: HandlerFn,
+    ) -> Result<(), EntityError> {
+        let runs = &self.node.host.runs;
+        let turn = if run.is_last_attempt() { runs.wait_for_turn().await } else { None };
+        let handle = async {
+            run.mark_attempt().await?;
+            // A handler that blocks its thread keeps this from running.
+            let discount = async {
+                sleep(WAITING_AFTER).await;
+                run.discount_attempt(1).await;
+                std::future::pending().await
+            };
+            tokio::select! {
+                biased;
+                handled = runs.track(run, self.invoke(activation, run, handler)) => handled,
+                never = discount => never,
+            }
         };
-        let finished = run.finish(handled, may_be_retry).await;
+        let finished = run.finish(handle.await, true).await;
         if turn.is_some() {
-            Box::pin(run.wait_for_commit()).await;
+            run.wait_for_commit().await;
         }
         finished
     }

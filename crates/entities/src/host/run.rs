@@ -19,7 +19,7 @@ use crate::node::EntityNode;
 use crate::receipts::Outcome;
 use crate::record::Reminder;
 use crate::registry::Persistence;
-use crate::suspicions::{LOAD_PAUSE_MINUTES, MARKED_ATTEMPTS_MAX, Suspect};
+use crate::suspicions::{LOAD_PAUSE_MINUTES, Suspect};
 
 /// The time until a failed reminder is repeated.
 const REMINDER_RETRY_MS: u64 = 10_000;
@@ -115,8 +115,7 @@ impl Run {
 
     /// Returns whether the message is set aside if this attempt is lost too.
     pub(super) fn is_last_attempt(&self) -> bool {
-        let failures = self.record.lock().record.suspicions.failures(&self.cause.suspect(), self.node.router.sender);
-        failures + 1 == MARKED_ATTEMPTS_MAX
+        self.record.lock().record.suspicions.is_last_attempt(&self.cause.suspect(), self.node.router.sender)
     }
 
     /// The error of a run whose thread has crashed. A crash while loading is not the fault of the message.
@@ -138,8 +137,7 @@ impl Run {
         {
             let (mut pending, now_ms) = (self.record.lock(), self.node.environment.now_ms());
             if !pending.record.suspicions.mark(self.cause.suspect(), self.node.router.sender, now_ms) {
-                let attempts = MARKED_ATTEMPTS_MAX + 1;
-                return Err(EntityError::Crashed(format!("its node or the leader was lost in {attempts} attempts")));
+                return Err(EntityError::Crashed("its node or the leader was lost in each attempt".to_owned()));
             }
             pending.is_dirty = true;
         }
@@ -147,9 +145,9 @@ impl Run {
         Ok(())
     }
 
-    /// Takes back the mark of a handler that is about to be cancelled.
-    pub(super) async fn withdraw_attempt(&self) {
-        if self.record.lock().record.suspicions.withdraw(&self.cause.suspect(), self.node.router.sender) {
+    /// Commits a lower [weight](crate::suspicions::Suspicions::discount) of this attempt, if it is marked.
+    pub(super) async fn discount_attempt(&self, weight: u8) {
+        if self.record.lock().record.suspicions.discount(&self.cause.suspect(), self.node.router.sender, weight) {
             self.record.lock().is_dirty = true;
             self.wait_for_commit().await;
         }

@@ -8,9 +8,6 @@ use starling_entities::{EntityError, Epoch};
 use super::EntityReport;
 use super::workload::{Journal, KEYS, copy_target, sets_reminder};
 
-/// The largest number of processes that one message may crash.
-const EXPLOSIONS_MAX: u8 = 3;
-
 /// The calls of a run.
 #[derive(Default)]
 pub(super) struct History {
@@ -99,10 +96,10 @@ impl History {
     }
 
     /// Returns whether a mine is to crash its process.
-    pub(super) fn explode(&mut self, key: &str) -> bool {
+    pub(super) fn explode(&mut self, key: &str, count_max: u8) -> bool {
         if self.is_open {
             let count = *self.explosions.entry(key.to_owned()).and_modify(|count| *count += 1).or_insert(1);
-            self.check(count <= EXPLOSIONS_MAX, || format!("mine {key} has crashed {count} processes"));
+            self.check(count <= count_max, || format!("mine {key} has crashed {count} processes"));
             self.count("explosion");
         }
         self.is_open

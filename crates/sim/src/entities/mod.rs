@@ -28,22 +28,26 @@ pub fn run_seed(seed: u64, is_fencing: bool, trace: Option<fn(&str)>) -> Result<
 #[cfg(test)]
 mod tests {
     use super::run::{Scenario, run};
-    use super::{EntityReport, run_seed};
+    use super::run_seed;
     use crate::election::run_on_paused_clock;
 
     #[test]
     fn acknowledged_changes_are_applied_once_and_no_read_goes_back() {
-        let mut sum = EntityReport::new();
-        for seed in 0..6 {
+        for seed in 0..3 {
             let report = run_seed(seed, true, None)
                 .unwrap_or_else(|error| panic!("seed {seed}: {error}\nreplay: sim entities --seed {seed}"));
-            report.into_iter().for_each(|(name, count)| *sum.entry(name).or_default() += count);
+            assert!(report.contains_key("append"), "{report:?}");
         }
+    }
+
+    #[test]
+    fn each_fault_and_operation_is_survived() {
+        let report = run_on_paused_clock(run(0, Scenario::Each, true, None)).unwrap();
         let faults = ["crash", "crash-all", "torn-write", "leave", "pause", "partition", "reset", "table-transfer"];
         let operations = ["replace", "wipe", "recover", "restore", "rollback", "deleted", "explosion", "dead-letter"];
         let calls = ["append", "flush", "read", "reminder", "visit", "post", "effect", "touch"];
         for name in faults.into_iter().chain(operations).chain(calls) {
-            assert!(sum.contains_key(name), "{name} was not exercised: {sum:?}");
+            assert!(report.contains_key(name), "{name} was not exercised: {report:?}");
         }
     }
 

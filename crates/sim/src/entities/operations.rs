@@ -21,13 +21,13 @@ const NODES_MAX: usize = 7;
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl EntityRun {
-    /// Tries a random operation on a node, and returns its name unless it was not possible.
-    pub(super) async fn operate(&mut self, number: usize) -> Result<Option<&'static str>, String> {
+    /// Tries the operation that `choice`, below 100, selects on a node, and returns its name unless it was not possible.
+    pub(super) async fn operate(&mut self, number: usize, choice: u64) -> Result<Option<&'static str>, String> {
         let node = &self.cluster.nodes[number];
         let Some(running) = &node.running else { return Ok(None) };
         let (entities, history) = (running.service.entities().clone(), Arc::clone(&self.history));
         let key = self.rng.bits().to_string();
-        Ok(Some(match (self.rng.below(100), self.view_of(number).filter(|view| view.has_table)) {
+        Ok(Some(match (choice, self.view_of(number).filter(|view| view.has_table)) {
             (0..15, _) => {
                 running.process.spawn(delete_note(entities, node.is_upgraded, key, history).map(drop).boxed());
                 "delete"

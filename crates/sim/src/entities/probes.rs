@@ -128,11 +128,13 @@ async fn explode(context: &mut Context<Mine>) {
     else {
         unreachable!("each node has its resources")
     };
-    if !history.lock().explode(context.key()) {
+    // It waits for its report, so an attempt whose report fails weighs less.
+    let can_report = context.key().ends_with(['0', '2', '4', '6', '8']);
+    if !history.lock().explode(context.key(), if can_report { 11 } else { 3 }) {
         return;
     }
     let (handler, process) = (polled_handler(), Arc::clone(&site.process));
-    let service = site.service.lock().clone().filter(|_| context.key().ends_with(['0', '2', '4', '6', '8']));
+    let service = site.service.lock().clone().filter(|_| can_report);
     match service {
         Some(service) => site.process.spawn(Box::pin(async move {
             let _ = tokio::time::timeout(Duration::from_secs(5), service.report_crash(handler, "a mine")).await;

@@ -19,6 +19,8 @@ const FAULT_PHASE: Duration = Duration::from_secs(70);
 /// The time in which calls end and reminders fire, once nothing fails.
 const RECOVERY_PHASE: Duration = Duration::from_secs(30);
 const MINE_DELAY: Duration = Duration::from_secs(6);
+/// The numbers below 100 select a fault, and the others an operation.
+const CHOICES: u64 = 150;
 const CALLERS_PER_NODE: usize = 3;
 
 pub(super) struct EntityRun {
@@ -33,6 +35,9 @@ pub(super) struct EntityRun {
 #[derive(Clone, Copy)]
 pub(super) enum Scenario {
     Random,
+    /// Each fault and operation once, with a recovery after each.
+    #[cfg(test)]
+    Each,
     /// A host is cut off until others have changed its entities, and then its last batch reaches the leader.
     #[cfg(test)]
     DelayedCommit,
@@ -61,6 +66,8 @@ impl EntityRun {
         self.bootstrap().await?;
         match scenario {
             Scenario::Random => self.random_faults().await?,
+            #[cfg(test)]
+            Scenario::Each => self.each_fault().await?,
             #[cfg(test)]
             Scenario::DelayedCommit => self.delay_commits().await?,
         }
@@ -95,8 +102,22 @@ impl EntityRun {
         while self.started_at.elapsed() < FAULT_PHASE {
             let pause_ms = self.rng.between(100, 4_000);
             self.advance(Duration::from_millis(pause_ms)).await?;
-            self.fault().await?;
+            let (number, choice) = (self.rng.below(self.cluster.nodes.len() as u64), self.rng.below(CHOICES));
+            self.fault(number as usize, choice).await?;
             self.cluster.notify_membership();
+        }
+        Ok(())
+    }
+
+    #[cfg(test)]
+    async fn each_fault(&mut self) -> Result<(), String> {
+        for choice in [125, 125, 140, 100, 110, 115, 130, 0, 12, 17, 24, 31, 41, 56, 145, 143] {
+            let voter = (0..self.cluster.nodes.len()).find(|number| self.view_of(*number).is_some());
+            self.fault(voter.ok_or("no voter runs")?, choice).await?;
+            for seconds in [2, 3] {
+                self.advance(Duration::from_secs(seconds)).await?;
+                self.heal().await?;
+            }
         }
         Ok(())
     }
@@ -152,10 +173,9 @@ impl EntityRun {
         Ok(())
     }
 
-    async fn fault(&mut self) -> Result<(), String> {
-        let number = self.rng.below(self.cluster.nodes.len() as u64) as usize;
+    async fn fault(&mut self, number: usize, choice: u64) -> Result<(), String> {
         let node = &self.cluster.nodes[number];
-        let name = match (self.rng.below(150), &node.running) {
+        let name = match (choice, &node.running) {
             (0..12, Some(_)) => {
                 self.cluster.crash(number).await;
                 "crash"
@@ -196,7 +216,7 @@ impl EntityRun {
                 node.table.set_full(true);
                 "disk-full"
             }
-            (100.., _) => self.operate(number).await?.unwrap_or("nothing"),
+            (100.., _) => self.operate(number, (choice - 100) * 2).await?.unwrap_or("nothing"),
             _ => {
                 self.heal().await?;
                 "heal"
