@@ -31,6 +31,8 @@ use crate::record::Record;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Items, and the cursor of the next request.
+type Page<T, Cursor> = (Vec<T>, Option<Cursor>);
 type Connect = dyn Fn() -> BoxFuture<'static, Result<Connection, ConnectError>> + Send + Sync;
 
 /// Inspects, repairs and backs up the entities of a cluster. It needs the cluster's secret.
@@ -200,11 +202,11 @@ impl EntityAdmin {
         Ok(matches!(self.ask(request).await?, AdminResponse::Done(true)))
     }
 
-    /// The items of all pages. `split` returns those of a response, and the cursor of the next request.
+    /// The items of all pages.
     fn pages<Cursor: Default + Send + 'static, T: Send + 'static>(
         &self,
         request: impl Fn(Cursor) -> AdminRequest + Send + 'static,
-        split: fn(AdminResponse) -> Option<(Vec<T>, Option<Cursor>)>,
+        split: fn(AdminResponse) -> Option<Page<T, Cursor>>,
     ) -> BoxStream<'static, Result<T, AdminError>> {
         let admin = self.clone();
         let pages = stream::try_unfold(Some(Cursor::default()), move |cursor| {

@@ -269,6 +269,11 @@ impl Runner {
     ) -> Result<(), EntityError> {
         let runs = &self.node.host.runs;
         let turn = if run.is_last_attempt() { runs.wait_for_turn().await } else { None };
+        if self.node.host.with_shard(&self.ownership, |shard| shard.is_draining) != Some(false) {
+            // The task is about to be cancelled, which would count as a lost attempt.
+            drop(turn);
+            return std::future::pending().await;
+        }
         let handle = async {
             run.mark_attempt().await?;
             // A handler that blocks its thread keeps this from running.
@@ -279,11 +284,11 @@ impl Runner {
             };
             tokio::select! {
                 biased;
-                handled = runs.track(run, self.invoke(activation, run, handler)) => handled,
+                handled = self.invoke(activation, run, handler) => handled,
                 never = discount => never,
             }
         };
-        let finished = run.finish(handle.await, true).await;
+        let finished = run.finish(runs.track(run, handle).await, true).await;
         if turn.is_some() {
             run.wait_for_commit().await;
         }
