@@ -26,6 +26,7 @@ from collections.abc import Iterable, Iterator
 from itertools import groupby, takewhile
 from pathlib import Path
 from typing import Any, NamedTuple
+from unittest import mock
 
 import dask
 import pandas as pd
@@ -38,6 +39,8 @@ from frame_sources import Sources, make_layouts, make_sources
 
 import starling
 from starling._frames.compute import outcomes
+from starling._frames.explain.explanation import describe
+from starling._frames.run import loop
 
 MODES = {
     "require": {"starling.native": "require", "starling.native-min-size": 0},
@@ -183,8 +186,17 @@ class Trial:
         return problem if problem and self.is_wholly_native() else None
 
     def is_wholly_native(self) -> bool:
+        """`explain` shows the first plan. A later one, made after an assumption has failed, may leave more to tasks."""
+        plans, replan = [], loop._replan
+
+        def record(*args: Any) -> Any:
+            plans.append(replan(*args))
+            return plans[-1]
+
+        with mock.patch.object(loop, "_replan", record):
+            self.observe(compute, self.values[-1], self.engine)
         with dask.config.set(self.engine):
-            plan = starling.explain(self.values[-1])
+            plan = describe(plans[-1]) if plans else starling.explain(self.values[-1])
         by_python = {line for line in plan.splitlines() if line.startswith("Python:")}
         return "engine:" in plan and by_python <= {"Python: from_pandas", "Python: from_pandas, [columns]"}
 
