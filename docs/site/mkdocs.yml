@@ -105,10 +105,12 @@ nav:
       - reference/resume.md
       - reference/native-frames.md
       - reference/rust.md
+      - reference/actors.md
       - reference/from-dask.md
       - reference/sql.md
       - reference/stores.md
       - reference/clusters.md
+      - reference/deployment.md
   - API:
       - api/index.md
       - api/client.md
