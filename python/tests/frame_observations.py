@@ -62,15 +62,17 @@ def _observe_persisted(lazy: Any, stored: Any, context: Context) -> Observed:
             return compute(stored, context)
         partitions = list(dask.compute(*stored.to_delayed(optimize_graph=False)))
     whole = _concat(partitions)
-    widened = [_widen_if_empty(partition, whole) for partition in partitions]
+    widened = [_widen_integers(partition, whole) for partition in partitions]
     return Observed({"partitions": widened, "divisions": pd.Series(stored.divisions, dtype=object)}, whole, stored)
 
 
-def _widen_if_empty(partition: Any, whole: Any) -> Any:
-    """In tasks, integers with gaps are floats only in some partitions. An empty one has no value that would differ."""
-    if len(partition) or partition.ndim != 2 or not partition.columns.is_unique:
+def _widen_integers(partition: Any, whole: Any) -> Any:
+    """In tasks, integers with gaps are floats only in some partitions. An empty one has no value that would differ, and
+    the engine documents that it reads the column `gap` as pandas does, also from a file without gaps."""
+    if partition.ndim != 2 or not partition.columns.is_unique:
         return partition
-    names = [name for name in partition if (partition[name].dtype, whole[name].dtype) == ("int64", "float64")]
+    names = [name for name in partition if name == "gap" or not len(partition)]
+    names = [name for name in names if (partition[name].dtype, whole[name].dtype) == ("int64", "float64")]
     return partition.astype(dict.fromkeys(names, "float64"))
 
 

@@ -174,6 +174,14 @@ def test_tasks_that_take_over_fuse_files_as_dask_does(engine, tmp_path):
     assert_series_equal(stored.compute(), least.compute(scheduler="sync"))
 
 
+def test_a_future_of_a_set_index_whose_sample_gives_one_partition(client, sales):
+    items = sales[["item"]].drop_duplicates(split_out=2)
+    indexed = items.assign(key=items.item * 0).set_index("key")
+    with dask.config.set({"starling.native": "require"}):
+        assert len(client.compute(indexed).result(TIMEOUT_SECONDS)) == len(TOTALS)
+    assert outcomes["native"]
+
+
 @pytest.mark.parametrize("limit", ["_BUFFERED_CALLS_MAX", "_BUFFERED_BYTES_MAX", "DEFERRALS_MAX"])
 def test_tasks_take_over_at_each_limit(client, totals, engine, monkeypatch, limit):
     monkeypatch.setattr(deferral, limit, 0)

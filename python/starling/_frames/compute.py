@@ -28,7 +28,7 @@ from starling._frames.decline import Decline
 from starling._frames.explain import fallback
 from starling._frames.explain.explanation import describe
 from starling._frames.explain.summary import summarize
-from starling._frames.expressions import Expr, is_expr, ndim_of, operation_of, walk
+from starling._frames.expressions import Expr, is_expr, ndim_of, operation_of, walk, without_gathering
 from starling._frames.plan.costs import CostModel
 from starling._frames.plan.planner import Plan, PlanRequest, are_independent_writes, make_optimistic_plan, make_plan
 from starling._frames.run.compare import difference, difference_of_partitions, tolerance_for
@@ -98,9 +98,11 @@ def rewrite(client: Client, collections: list[Any], options: Mapping[str, Any], 
     request = PlanRequest(roots, CostModel(settings.nbytes_min), is_write, is_persisted, may_wait=not is_default)
     with event_loop.blocking():
         remainder = _run(client, request, settings, options, is_deferred)
-    if remainder is not None and settings.mode is Mode.COMPARE:
+    if remainder is None:
+        return collections
+    if settings.mode is Mode.COMPARE:
         _compare_partitions(client, remainder, roots)
-    return collections if remainder is None else list(map(new_collection, remainder))
+    return list(map(new_collection, remainder if is_persisted else without_gathering(remainder)))
 
 
 def _are_separate_writes(client: Client, roots: list[Expr], settings: Settings, options: Mapping[str, Any]) -> bool:

@@ -88,7 +88,13 @@ def optimize_logical(roots: list[Expr], is_result: bool) -> list[Expr]:
     down filters."""
     sequence = ExprSequence(*roots)
     optimized = optimize_until(FinalizeCompute(sequence) if is_result else sequence, "tuned-logical").operands
-    return [root.frame if is_result and _is_repartition_to_one(root) else root for root in optimized]
+    return without_gathering(optimized) if is_result else list(optimized)
+
+
+def without_gathering(results: list[Expr]) -> list[Expr]:
+    """Removes a last `repartition` to one partition, which Dask adds to each result anyway. Two of them can make it
+    fail, if the sample of a `set_index` gives fewer partitions than its input has."""
+    return [root.frame if _is_repartition_to_one(root) else root for root in results]
 
 
 def _is_repartition_to_one(expr: Expr) -> bool:
