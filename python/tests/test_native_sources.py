@@ -95,6 +95,14 @@ def test_a_mask_by_astype_is_not_split_between_the_engine_and_tasks(folder):
     assert len(values) == len(labels) == (ROWS.key != 0).sum()
 
 
+def test_files_that_disagree_on_a_dtype_of_pandas_give_that_of_dask(folder):
+    ROWS[:100].astype({"id": "int64[pyarrow]"}).to_parquet(folder / "3.parquet", index=False)
+    lazy = dd.read_parquet(folder).groupby("key").id.max()
+    expected = lazy.compute(scheduler="sync")
+    assert expected.dtype == "int64[pyarrow]"
+    assert_series_equal(lazy.compute(), expected)
+
+
 def test_pending_partitions_go_to_the_engine(client, folder):
     def waiting(part):
         assert starling.Event("pending partitions").wait(60)

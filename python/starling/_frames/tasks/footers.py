@@ -23,8 +23,11 @@ _CACHEABLE_AGE_NS: Final = 3 * 10**9
 """The age from which a footer is cached. File systems round times by up to 2 s, so a newer file may change
 unnoticed."""
 _CACHE_LENGTH_MAX: Final = 1024
+_MASKED: Final = ("Int", "UInt", "Float", "boolean")
 
-_Summary: TypeAlias = tuple[dict[int, dict[str, Any]], set[tuple[str, bool | None]], set[str], bool]
+_Summary: TypeAlias = tuple[
+    dict[int, dict[str, Any]], set[tuple[str, bool | None]], set[str], bool, set[tuple[str, str]]
+]
 """The fields of `Footers` for the files of one task. It is a tuple, since workers of protocol 10 lack the class."""
 
 _cache: Final[OrderedDict[bytes, tuple[bytes, _Summary]]] = OrderedDict()
@@ -46,6 +49,8 @@ class Footers:
     """The timestamps that may have the minimum int64, which is NaT for pandas."""
     count_from_zero: bool = True
     """True if pandas labels the rows of each file 0, 1, 2 and so on."""
+    extension_dtypes: set[tuple[str, str]] = field(default_factory=set)
+    """Each column with the extension dtype that pandas' metadata gives it in a file, or with an empty string."""
 
 
 def read_footers(inspector: FileInspector, paths: Sequence[str]) -> Footers:
@@ -61,7 +66,8 @@ def read_footers(inspector: FileInspector, paths: Sequence[str]) -> Footers:
         # The inspector keeps the completed result, which the cache may lose before the next translation.
         version, summary = results[index] = results[index][0], results[index][1] or cached[index][1]
         _remember(key, version, summary)
-        schemas, has_nulls, may_have_nat, count_from_zero = summary
+        schemas, has_nulls, may_have_nat, count_from_zero, extension_dtypes = summary
+        footers.extension_dtypes |= extension_dtypes
         footers.schemas.update({first + number: types for number, types in schemas.items()})
         footers.has_nulls |= has_nulls
         footers.may_have_nat |= may_have_nat
@@ -117,7 +123,7 @@ def _summarize(paths: Sequence[str]) -> _Summary:
     schemas: dict[int, dict[str, Any]] = {}
     distinct: list[tuple[Any, pa.Schema, list[tuple[str, bool, bool]]]] = []
     has_nulls: set[tuple[str, bool | None]] = set()
-    may_have_nat, count_from_zero = set(), True
+    may_have_nat, count_from_zero, extension_dtypes = set(), True, set()
     for number, path in enumerate(paths):
         metadata = pq.read_metadata(path)
         stored, schema = metadata.schema, metadata.schema.to_arrow_schema()
@@ -139,11 +145,15 @@ def _summarize(paths: Sequence[str]) -> _Summary:
             has_nulls.add((name, True if any(counts) else None if None in counts else False))
             if is_timestamp and not (has_true_minimum and all(map(_excludes_nat, statistics))):
                 may_have_nat.add(name)
-        levels = (schema.pandas_metadata or {}).get("index_columns", [])
+        of_pandas = schema.pandas_metadata or {}
+        dtypes = {it.get("field_name"): str(it.get("numpy_type")) for it in of_pandas.get("columns", [])}
+        extensions = {name: it for name, it in dtypes.items() if it.endswith("[pyarrow]") or it.startswith(_MASKED)}
+        extension_dtypes |= {(name, extensions.get(name, "")) for name, _, _ in columns}
+        levels = of_pandas.get("index_columns", [])
         count_from_zero &= all(
             isinstance(item, dict) and (item["start"], item["step"], item["name"]) == (0, 1, None) for item in levels
         )
-    return schemas, has_nulls, may_have_nat, count_from_zero
+    return schemas, has_nulls, may_have_nat, count_from_zero, extension_dtypes
 
 
 @PortableFunction

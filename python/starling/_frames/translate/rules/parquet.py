@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import itertools
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
@@ -69,6 +70,7 @@ class _Dataset:
         self.footers = read_footers(translate.inspector, self.paths)
         names = {name for types in self.footers.schemas.values() for name in types}
         require(not any(name.startswith(FILE_NUMBER_COLUMN) for name in names), f"a column named {FILE_NUMBER_COLUMN}")
+        self._pandas_dtype_counts = Counter(name for name, _ in self.footers.extension_dtypes)
         self.file_columns: dict[str, list[int]] = {}
         """The codes of the translated partition columns, for each file."""
         self.is_file_by_file = len(parts) == len(self.paths) == expr.npartitions
@@ -85,6 +87,8 @@ class _Dataset:
         stored_types = {schema.get(name) for schema in self.footers.schemas.values()}
         types = set(map(normalize_type, stored_types))
         require(types == {arrow_type(dtype)} and column.kind is not Kind.CATEGORY, "a column that pandas converts")
+        if column.kind is not Kind.STRING and self._pandas_dtype_counts[name] > 1:
+            return UnsupportedColumn("a column whose dtype in pandas differs between files", has_no_fallback=True)
         zones = {getattr(item, "tz", None) for item in stored_types}
         require(len(zones) == 1, "a column with different time zones")
         if self._may_have_nat(name):
