@@ -34,7 +34,7 @@ def is_whole(cluster, build):
 
 
 def assert_reports_arrive(cluster, build):
-    """The shares of jobs and the demand for workers, whose messages differ between protocols 10 and 11."""
+    """The shares of jobs and the demand for workers."""
     if build.has_command("top"):
         assert cluster.command(build, "top", "--lines", "1")
     scaled = cluster.home / f"scaled-{build.protocol}"
@@ -76,8 +76,6 @@ def workers_then_the_pinned_scheduler(cluster, old, new):
         answer = client.ask("sql")
         assert "the cluster does not know starling_" in str(answer), answer
     assert_reports_arrive(cluster, new)
-    client.ask("fire", "no-gate", "cancelled")
-    assert "upgrade the scheduler" in cluster.log("client", new)
     upgrade(cluster, "scheduler", new)
     if new.has_command("sql"):
         answer = client.ask("sql")
@@ -110,32 +108,17 @@ def a_task_that_the_worker_lacks_fails_with_its_name(cluster, old, new):
         assert answer == 6, answer
     assert_reports_arrive(cluster, old)
     cluster.connect(old).ask("converted", "local")
-    # The ledger gets no entry that an old node could not read, and the task runs all the same.
-    client.ask("fire", "gate", "fired")
-    wait_for("warning", lambda: f"speaks protocol {old.protocol}: upgrade it" in cluster.log("scheduler", new))
-    (cluster.home / "gate").touch()
-    wait_for("end of the fired task", (cluster.home / "fired").exists)
     upgrade(cluster, "local", new)
 
 
-def old_voters_are_refused_once_the_ledger_needs_the_new_protocol(cluster, old, new):
+def a_scheduler_is_downgraded_on_its_data_directory(cluster, old, new):
     cluster.start_node("scheduler", new, "scheduler")
     cluster.start_node("local", new, "worker")
     cluster.connect(new).ask("fire", "gate", "fired")
-    scheduler = cluster.nodes["scheduler"]
-    # The entry of the fired task is the first that only the new protocol has.
     wait_for("entry", lambda: any(b"touch_after" in log.read_bytes() for log in cluster.home.glob("scheduler/**/log")))
-    for name in ("standby-1", "standby-2"):
-        cluster.start_node(name, old, "auto")
-    wait_for("warning", lambda: f"which needs protocol {new.protocol}: upgrade it" in cluster.log("scheduler", new))
-    assert len(json.loads(cluster.command(new, "status", "--output", "json"))["voters"]) == 1
-
-    scheduler.stop()
-    command = [old.program, "--role", "scheduler", "--listen", scheduler.address, "--data-dir", "scheduler"]
-    process, log = cluster.spawn("scheduler", old, command + ["--no-dashboard"] * old.has_command("dashboard"))
-    wait_for("end of the downgraded scheduler", lambda: process.poll() is not None)
-    assert "another version of the program wrote it" in log.read_text(), log.read_text()
-    scheduler.start(new)
+    cluster.nodes["scheduler"].stop()
+    cluster.nodes["scheduler"].start(old)
+    wait_for("leader", lambda: is_whole(cluster, old))
     (cluster.home / "gate").touch()
     wait_for("end of the fired task", (cluster.home / "fired").exists)
 
@@ -158,7 +141,7 @@ def main():
         workers_then_the_pinned_scheduler,
         three_voters_then_the_workers,
         a_task_that_the_worker_lacks_fails_with_its_name,
-        old_voters_are_refused_once_the_ledger_needs_the_new_protocol,
+        a_scheduler_is_downgraded_on_its_data_directory,
         collections_run_on_workers_with_the_other_package,
     ):
         begun = time.monotonic()

@@ -305,8 +305,9 @@ fn schema_mismatch(document: &Value, schema: &Value, value: &Value, json_path: &
         }
     });
     let required = schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let missing =
-        required.filter(|name| value.get(name).is_none()).map(|name| format!("{json_path}.{name} is missing"));
+    let missing = required
+        .filter(|name| value.is_object() && value.get(name).is_none())
+        .map(|name| format!("{json_path}.{name} is missing"));
     in_items.chain(in_fields).chain(missing).next()
 }
 

@@ -7,6 +7,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use starling::{Cluster, ConnectOptions, Future, JobId, NodeStatus};
 use starling_integration_tests::processes::{AutoCluster, ChildProcess, NodeLauncher, TEST_TIMEOUT, reserve_addr};
@@ -28,6 +29,16 @@ async fn run_small_job(cluster: &Cluster) {
     let sums = cluster.map((0..40_i64).map(|x| tasks::add::task(x, 1)));
     let sums = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&sums)).await.unwrap().unwrap();
     assert_eq!(sums, (1..=40).collect::<Vec<i64>>());
+}
+
+/// Uses up the room in the last page of the log, and returns the first error.
+async fn fill_log(cluster: &Cluster) -> Option<String> {
+    for _ in 0..100 {
+        if let Err(error) = cluster.submit_detached(tasks::add::task(1_i64, 2_i64)).await {
+            return Some(error.to_string());
+        }
+    }
+    None
 }
 
 /// Starts a node that must refuse to start. Returns its output.
@@ -113,6 +124,7 @@ async fn a_leader_with_a_full_disk_reports_it_and_fails_over() {
     let data = path_in_namespace(process, &auto.data_dir(leader));
     assert!(data.join("quorum/log").exists());
     fill_disk(&data);
+    let _ = tokio::time::timeout(Duration::from_secs(5), fill_log(&cluster)).await;
     // A further voting node gives the leader an entry to write to its log.
     auto.nodes.push(None);
     auto.start_one(3).unwrap();
@@ -164,7 +176,7 @@ async fn a_single_scheduler_with_a_full_disk_keeps_running_and_persists_jobs_onc
     let data = path_in_namespace(auto.process(0).unwrap(), &auto.data_dir(0));
     fill_disk(&data);
 
-    let refused = cluster.submit_detached(tasks::add::task(1_i64, 2_i64)).await.err().unwrap().to_string();
+    let refused = fill_log(&cluster).await.unwrap();
     assert!(refused.contains("No space left") && !refused.contains("connect again"), "{refused}");
     let observed = auto.wait_for_status(0, |status| !problem(status).is_empty()).await.unwrap();
     assert!(problem(&observed).contains("No space left"), "{observed:?}");

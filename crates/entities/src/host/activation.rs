@@ -34,7 +34,7 @@ use crate::suspicions::LOAD_PAUSE_MINUTES;
 /// The uncertainty of the leader's time at which a shard was assigned.
 const ASSIGNMENT_SLACK_MS: u64 = 1_000;
 /// The time after which a handler that is at an `await` counts as one that waits.
-const WAITING_AFTER: Duration = Duration::from_millis(250);
+const WAITING_AFTER: Duration = Duration::from_millis(100);
 /// The longest message of a panic that is sent to the caller, in characters.
 const PANIC_CHARS_MAX: usize = 1_000;
 
@@ -277,15 +277,15 @@ impl Runner {
         let handle = async {
             run.mark_attempt().await?;
             // A handler that blocks its thread keeps this from running.
-            let discount = async {
+            let excuse = async {
                 sleep(WAITING_AFTER).await;
-                run.discount_attempt(1).await;
+                run.excuse_attempt(false).await;
                 std::future::pending().await
             };
             tokio::select! {
                 biased;
                 handled = self.invoke(activation, run, handler) => handled,
-                never = discount => never,
+                never = excuse => never,
             }
         };
         let finished = run.finish(runs.track(run, handle).await, true).await;

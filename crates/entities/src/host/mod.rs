@@ -313,7 +313,7 @@ async fn drain(node: Arc<EntityNode>, ownership: Arc<Ownership>) {
         sleep(DRAIN_POLL_INTERVAL).await;
     }
     let cancelled = node.host.runs.of_shard(&ownership);
-    let _ = timeout(DRAIN_TIMEOUT, join_all(cancelled.iter().map(|run| run.discount_attempt(0)))).await;
+    let _ = timeout(DRAIN_TIMEOUT, join_all(cancelled.iter().map(|run| run.excuse_attempt(true)))).await;
     let mut shard = node.host.shard(ownership.type_index(), ownership.fence.shard).lock();
     if let Some(drained) = shard.take_if(|shard| Arc::ptr_eq(&shard.ownership, &ownership)) {
         release(&node, drained);

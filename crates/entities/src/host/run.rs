@@ -145,9 +145,9 @@ impl Run {
         Ok(())
     }
 
-    /// Commits a lower [weight](crate::suspicions::Suspicions::discount) of this attempt, if it is marked.
-    pub(super) async fn discount_attempt(&self, weight: u8) {
-        if self.record.lock().record.suspicions.discount(&self.cause.suspect(), self.node.router.sender, weight) {
+    /// Commits an [excuse](crate::suspicions::Suspicions::excuse) of this attempt, if it is marked.
+    pub(super) async fn excuse_attempt(&self, is_cancelled: bool) {
+        if self.record.lock().record.suspicions.excuse(&self.cause.suspect(), self.node.router.sender, is_cancelled) {
             self.record.lock().is_dirty = true;
             self.wait_for_commit().await;
         }

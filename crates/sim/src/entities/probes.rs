@@ -128,7 +128,7 @@ async fn explode(context: &mut Context<Mine>) {
     else {
         unreachable!("each node has its resources")
     };
-    // It waits for its report, so an attempt whose report fails weighs less.
+    // It waits for its report, so it gets more attempts if that fails.
     let can_report = context.key().ends_with(['0', '2', '4', '6', '8']);
     if !history.lock().explode(context.key(), if can_report { 11 } else { 3 }) {
         return;
