@@ -31,7 +31,7 @@ PROBES = {
     "Task.wait": Probe("starling", None),
     "Task.wait_or_fail": Probe("starling", None),
     "Task.__del__": Probe("starling", None),
-    "Session.wait_for": Probe("starling", None),
+    "Channel.wait_for": Probe("starling", None),
     "Connection.send": Probe("starling", None),
 }
 # Their calls depend on the state of .pyc files, and on the depth of paths. The bodies of imported modules do count.
