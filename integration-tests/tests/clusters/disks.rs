@@ -31,11 +31,12 @@ async fn run_small_job(cluster: &Cluster) {
     assert_eq!(sums, (1..=40).collect::<Vec<i64>>());
 }
 
-/// Uses up the room in the last page of the log, and returns the first error.
-async fn fill_log(cluster: &Cluster) -> Option<String> {
+/// Adds jobs until the last page of the log is full, and returns the first error.
+async fn fill_log(cluster: &Cluster, jobs: &mut Vec<JobId>) -> Option<String> {
     for _ in 0..100 {
-        if let Err(error) = cluster.submit_detached(tasks::add::task(1_i64, 2_i64)).await {
-            return Some(error.to_string());
+        match cluster.submit_detached(tasks::add::task(1_i64, 2_i64)).await {
+            Ok(future) => jobs.push(future.job()),
+            Err(error) => return Some(error.to_string()),
         }
     }
     None
@@ -124,7 +125,7 @@ async fn a_leader_with_a_full_disk_reports_it_and_fails_over() {
     let data = path_in_namespace(process, &auto.data_dir(leader));
     assert!(data.join("quorum/log").exists());
     fill_disk(&data);
-    let _ = tokio::time::timeout(Duration::from_secs(5), fill_log(&cluster)).await;
+    let _ = tokio::time::timeout(Duration::from_secs(5), fill_log(&cluster, &mut Vec::new())).await;
     // A further voting node gives the leader an entry to write to its log.
     auto.nodes.push(None);
     auto.start_one(3).unwrap();
@@ -176,7 +177,8 @@ async fn a_single_scheduler_with_a_full_disk_keeps_running_and_persists_jobs_onc
     let data = path_in_namespace(auto.process(0).unwrap(), &auto.data_dir(0));
     fill_disk(&data);
 
-    let refused = fill_log(&cluster).await.unwrap();
+    let mut stored = vec![first_job];
+    let refused = fill_log(&cluster, &mut stored).await.unwrap();
     assert!(refused.contains("No space left") && !refused.contains("connect again"), "{refused}");
     let observed = auto.wait_for_status(0, |status| !problem(status).is_empty()).await.unwrap();
     assert!(problem(&observed).contains("No space left"), "{observed:?}");
@@ -203,7 +205,7 @@ async fn a_single_scheduler_with_a_full_disk_keeps_running_and_persists_jobs_onc
     node.wait_for_line(|line| line.contains("is ready").then_some(())).unwrap();
     let jobs = Cluster::connect_with(&addr, auto.options()).await.unwrap().jobs().await.unwrap();
     let detached: Vec<JobId> = jobs.iter().filter(|job| job.is_detached).map(|job| job.job).collect();
-    assert_eq!(detached, [first_job, second_job]);
+    assert_eq!(detached, [stored, vec![second_job]].concat());
 }
 
 #[tokio::test(flavor = "multi_thread")]

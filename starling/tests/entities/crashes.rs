@@ -64,9 +64,8 @@ async fn a_message_that_crashes_its_process_is_set_aside() {
     assert!(matches!(account.send(Command::KillProcess).await, Err(EntityError::Crashed(_))));
     assert_dead(5).await;
     let trapped = leader.entity::<Account>("bob");
-    trapped.send(Command::SetTrap).await.unwrap();
-    // After a panic, the state is loaded again.
-    trapped.send(Command::PushAndPanic).await.unwrap_err();
+    trapped.send(Command::Push(1)).await.unwrap();
+    trapped.send(Command::SetTrap).await.unwrap_err();
     for _ in 0..3 {
         assert!(matches!(trapped.send(Command::Read).await, Err(EntityError::Load(_))));
     }

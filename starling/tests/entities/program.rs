@@ -1,6 +1,7 @@
 //! The entities of the tests.
 
 use std::hint::black_box;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -21,14 +22,16 @@ impl Entity for Account {
     const NAME: &str = "account";
 }
 
-/// A field whose loading crashes if it is set.
+static IS_TRAP_SET: AtomicBool = AtomicBool::new(false);
+
+/// A field whose loading crashes in a process that has set the trap.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(from = "bool")]
-pub(crate) struct Trap(bool);
+struct Trap(bool);
 
 impl From<bool> for Trap {
-    fn from(is_set: bool) -> Trap {
-        Trap(is_set && overflow(0) > 0)
+    fn from(_: bool) -> Trap {
+        Trap(IS_TRAP_SET.load(Ordering::SeqCst) && overflow(0) > 0)
     }
 }
 
@@ -85,8 +88,8 @@ impl Handler<Command> for Account {
             Command::Hang => std::future::pending().await,
             Command::Overflow => self.entries.push(overflow(0)),
             Command::SetTrap => {
-                self.trap = Trap(true);
-                return Account::default();
+                IS_TRAP_SET.store(true, Ordering::SeqCst);
+                panic!("so that the state is loaded again");
             }
             Command::KillProcess => {
                 std::process::Command::new("sh").args(["-c", "kill -9 $PPID"]).status().unwrap();
