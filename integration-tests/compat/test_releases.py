@@ -79,7 +79,7 @@ def test_an_operator_recovers_backs_up_and_restores_stored_entities(sandbox: San
     sandbox.run(NODE, "entities", "recover", "--data-dir", "b")
     recovered = start("b")
     keys, shown = read(recovered)
-    assert json.loads(shown)["version"] == 1
+    assert json.loads(shown)["version"] == 2
     sandbox.run(NODE, "entities", "backup", "file", *recovered)
     sandbox.run(NODE, "entities", "delete", "account", keys[0], *recovered)
     assert read(recovered)[0] == keys[1:]
