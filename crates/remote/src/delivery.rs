@@ -40,7 +40,7 @@ pub(crate) enum Control {
     /// Holds a [batch](crate::tells::TellBatch) until the actor has got past all earlier messages.
     FlushMarker(Arc<dyn FlowControl>),
     /// Is dropped once the handlers of all earlier messages have started.
-    Barrier(Box<dyn Send>),
+    Barrier(Box<dyn Send + Sync>),
     Observe(PanicObserver),
 }
 
