@@ -87,7 +87,7 @@ class Checks:
             assert client.submit(Echo, actor=True, workers=new).result().echo(new).result() == new
 
     def converted(self, worker):
-        """Sends a weight, and has a process end under its task. Both messages differ between protocols 10 and 11."""
+        """Sends a weight, and has a process end under its task."""
         self.client.set_weight(2)
         with tempfile.TemporaryDirectory() as folder:
             assert self.client.submit(end_process_once, f"{folder}/ended", workers=worker).result() == "again"
