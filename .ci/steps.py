@@ -100,7 +100,7 @@ REGULAR = [
     Step(
         "python-leaving",
         "Python's tests of workers that retire or get signals",
-        f"{ON_FULL} {PYTEST} tests/test_leaving.py",
+        f"{ON_FULL} {PYTEST} tests/clusters/test_leaving.py",
         budget=90,
         needs=FULL,
         load=WAITING,
@@ -117,7 +117,7 @@ REGULAR = [
         Step(
             f"python-full-{shard}",
             "a part of Python's tests of SQL and of random faults",
-            f"{ON_FULL} {PYTEST} --shard {shard}/{len(SHARDS)} -m full_program --ignore tests/test_leaving.py",
+            f"{ON_FULL} {PYTEST} --shard {shard}/{len(SHARDS)} -m full_program --ignore tests/clusters/test_leaving.py",
             budget,
             FULL,
         )
@@ -216,15 +216,16 @@ ROTATING = [
     Step(
         "dask-suites",
         "a part of Dask's and xarray's own tests, and ours of Dask, on the full program",
-        f"""{ON_FULL} {PYTHON} tests/dask_suites.py --quick; {PYTHON} tests/dask_suites.py --quick --native
-        {PYTEST} -m 'not full_program' tests/test_{{dask,datasets,library_calls}}.py""",
+        f"""{ON_FULL} {PYTHON} tests/dask_compat/dask_suites.py --quick
+        {PYTHON} tests/dask_compat/dask_suites.py --quick --native
+        {PYTEST} -m 'not full_program' tests/graph/test_dask.py tests/client/test_{{datasets,library_calls}}.py""",
         budget=225,
         needs=FULL,
         turn=1,
         paths=(
-            "python/tests/dask_suites.py",
+            "python/tests/dask_compat/dask_suites.py",
             "python/tests/*_plugin.py",
-            *(f"python/tests/test_{name}.py" for name in ("dask", "datasets", "library_calls")),
+            *(f"python/tests/*/test_{name}.py" for name in ("dask", "datasets", "library_calls")),
         ),
     ),
     Step(
@@ -234,7 +235,7 @@ ROTATING = [
         budget=370,
         needs=FULL,
         turn=3,
-        paths=("python/upstream", "python/tests/resume_stores.py"),
+        paths=("python/upstream", "python/tests/resume/resume_stores.py"),
     ),
     Step(
         "libraries",
@@ -281,7 +282,7 @@ ROTATING = [
         budget=30,
         needs=FULL,
         turn=2,
-        paths=("deploy/check/htcondor", "python/starling/batch", "python/tests/real_htcondor.py"),
+        paths=("deploy/check/htcondor", "python/starling/batch", "python/tests/clusters/real_htcondor.py"),
     ),
     Step(
         "mpi",
@@ -291,7 +292,7 @@ ROTATING = [
         needs=FULL,
         locks=("dpkg",),
         turn=1,
-        paths=("deploy/check/mpi", "python/starling/_clusters/servers", "python/tests/real_mpi.py"),
+        paths=("deploy/check/mpi", "python/starling/_clusters/servers", "python/tests/clusters/real_mpi.py"),
     ),
     Step(
         "portable",

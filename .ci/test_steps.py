@@ -46,7 +46,7 @@ def test_rotating_steps_have_a_turn_and_paths_that_exist():
 
 def test_the_test_files_that_steps_name_exist():
     commands = [step.command for step in STEPS] + [(ROOT / "python/versions/check").read_text()]
-    patterns = re.findall(r"tests/test_[\w{},]+\.py", " ".join(commands))
+    patterns = re.findall(r"tests/[\w/]*test_[\w{},]+\.py", " ".join(commands))
     listing = subprocess.run(["bash", "-c", f"ls {' '.join(patterns)}"], cwd=ROOT / "python", capture_output=True)
     assert patterns
     assert listing.stderr == b""

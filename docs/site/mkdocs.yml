@@ -35,7 +35,7 @@ plugins:
           options:
             extensions: [docstrings.py]
             docstring_style: numpy
-            # python/tests/test_docstrings.py checks the parameters.
+            # python/tests/package/test_docstrings.py checks the parameters.
             docstring_options: { warn_unknown_params: false, warn_missing_types: false }
             docstring_section_style: list
             filters: ["!^_"]

@@ -5,15 +5,19 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import sys
 import zlib
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from nodes import Nodes
+from nodes import FOLDERS, Nodes
 from sql_session import Session
 
 from starling import Client, _os
+
+# A test may import the helpers of another folder.
+sys.path.extend(str(folder) for folder in FOLDERS if str(folder) not in sys.path)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -15,6 +15,10 @@ from waiting import TIMEOUT_SECONDS, until
 from starling import Client
 
 TESTS = Path(__file__).parent
+FOLDERS = sorted({file.parent for file in TESTS.rglob("*.py")})
+"""Every folder of tests. Each is on the path of tests and workers, so no two files may have the same name."""
+PYTHON_PATH = os.pathsep.join(map(str, [*FOLDERS, TESTS.parent]))
+"""For a process that imports the tests' modules and the package."""
 
 
 class Nodes:
@@ -48,7 +52,7 @@ class Nodes:
     ) -> Path:
         """Returns the node's log. `prefix` is a command that executes the program."""
         command = [*prefix, self.program, "--name", name, "--secret-file", str(secret or self.secret), *options]
-        paths = os.pathsep.join(map(str, [*python_path, TESTS, TESTS.parent]))
+        paths = os.pathsep.join(map(str, [*python_path, PYTHON_PATH]))
         environment = {**os.environ, "PYTHONPATH": paths, "HOME": str(self.folder), "TMPDIR": str(self.folder)}
         log = self.folder / f"{name}.log"
         with log.open("wb") as file:

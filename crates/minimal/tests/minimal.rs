@@ -1,4 +1,4 @@
-//! The minimal program says what it lacks. `python/tests/test_minimal.py` has the Python side.
+//! The minimal program says what it lacks. `python/tests/package/test_minimal.py` has the Python side.
 
 use std::process::Command;
 

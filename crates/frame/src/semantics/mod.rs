@@ -11,7 +11,7 @@
 //!  functions      aggregates, array_has
 //! ```
 //!
-//! Each rule leaves alone the plans that DataFusion already gets right. `python/tests/sql_differential.py` compares the
+//! Each rule leaves alone the plans that DataFusion already gets right. `python/tests/sql/sql_differential.py` compares the
 //! results of random queries with DuckDB's.
 
 mod aggregates;

@@ -1,4 +1,4 @@
-//! Tests the rules through the `DataFrame` API. `python/tests/test_sql_semantics.py` tests them through SQL.
+//! Tests the rules through the `DataFrame` API. `python/tests/sql/test_sql_semantics.py` tests them through SQL.
 
 use datafusion::functions_aggregate::expr_fn::sum;
 use datafusion::prelude::{DataFrame, col, lit, not_in_subquery, when};

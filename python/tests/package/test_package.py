@@ -1,0 +1,63 @@
+"""The package as users get it: its version, imports, metadata and example."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import starling
+
+PACKAGE = Path(__file__).parents[2]
+
+
+def test_the_version_is_that_of_the_program() -> None:
+    found = re.search(r'^version = "(.+)"$', (PACKAGE.parent / "Cargo.toml").read_text(), re.MULTILINE)
+    assert found is not None
+    assert starling.__version__ == found[1]
+
+
+def test_a_worker_starts_without_the_slow_imports() -> None:
+    script = "import sys, starling.worker; print(*sys.modules.keys() & {'asyncio', 'dask', 'numpy', 'pyarrow'})"
+    assert subprocess.check_output([sys.executable, "-c", script], cwd=PACKAGE, text=True).split() == []
+
+
+@pytest.mark.full_program
+def test_what_users_get_back_is_exported(client: starling.Client) -> None:
+    returned = [
+        client.datasets,
+        client.get_executor(),
+        client.sql("SELECT 1"),
+        client.submit(starling.get_worker).result(),
+        starling.Client(asynchronous=True),
+        starling.wait([]),
+    ]
+    for kind in map(type, returned):
+        assert kind.__name__ in starling.__all__
+        assert getattr(starling, kind.__name__) is kind
+
+
+@pytest.mark.full_program
+def test_the_notebook_runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    nbclient: Any = pytest.importorskip("nbclient")
+    pytest.importorskip("ipykernel")
+    nbformat: Any = pytest.importorskip("nbformat")
+    monkeypatch.setenv("PYTHONPATH", str(PACKAGE))
+    notebook = nbformat.read(PACKAGE / "examples" / "posts.ipynb", as_version=4)
+    nbclient.NotebookClient(notebook, timeout=120, resources={"metadata": {"path": str(tmp_path)}}).execute()
+    means = {cell.id: cell.outputs[0].data["text/plain"] for cell in notebook.cells if cell.id in ("frame", "query")}
+    assert ["3.5" in text for text in means.values()] == [True, True]
+
+
+@pytest.mark.full_program
+def test_getting_started_prints_what_it_shows(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    page = (PACKAGE.parent / "docs" / "getting-started-python.md").read_text().partition("## Start three nodes")[0]
+    script = "".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL))
+    monkeypatch.setenv("PYTHONPATH", str(PACKAGE))
+    link, *printed = subprocess.check_output([sys.executable, "-c", script], cwd=tmp_path, text=True).splitlines()
+    assert link.startswith("http://")
+    assert printed == re.findall(r"# prints (.+)", script)
