@@ -58,7 +58,7 @@ pub(crate) enum Kind {
     RunOn = 15,
     Input = 16,
     Run = 17,
-    /// Passes a process the ticket pipe of its prefetch buffer.
+    /// Passes a process the span pipe of its prefetch buffer.
     Ahead = 18,
     Return = 19,
     Raised = 20,

@@ -1,7 +1,7 @@
 //! A shared-memory ring buffer of task messages, each either claimed by a Python process or recalled by the node.
 //!
-//! Each message has a ticket, its position in the buffer, in a pipe. Both sides read from the same end of the pipe, so
-//! the kernel gives each ticket to exactly one of them. Publishing any number of messages takes two system calls.
+//! Each message has a span, its position in the buffer, in a pipe. Both sides read from the same end of the pipe, so
+//! the kernel gives each span to exactly one of them. Publishing any number of messages takes two system calls.
 //!
 //! The process may overwrite a message with its answer, without a system call. The node may read concurrently, so an
 //! answer starts with its length and a checksum. The length is bit-inverted, so that the length field of an unanswered
@@ -19,29 +19,29 @@ use starling_runtime::value::shared::SharedWriter;
 
 /// The size of the memory in bytes.
 const BUFFER_BYTES: u32 = 256 * 1024;
-/// The size of a ticket in bytes.
-const TICKET_BYTES: usize = 8;
-/// The largest number of tickets that are read at once.
-const TICKETS_MAX: usize = 4096 / TICKET_BYTES;
+/// The size of a span in bytes.
+const SPAN_BYTES: usize = 8;
+/// The largest number of spans that are read at once.
+const SPANS_MAX: usize = 4096 / SPAN_BYTES;
 
 /// The number of bytes scanned for answers at a time, unless a single message is larger.
 const SCAN_BYTES: u32 = 16 * 1024;
 
 /// The byte range of a message in the buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Ticket {
+pub(crate) struct Span {
     start: u32,
     end: u32,
 }
 
-impl Ticket {
-    fn encode(self) -> [u8; TICKET_BYTES] {
+impl Span {
+    fn encode(self) -> [u8; SPAN_BYTES] {
         (u64::from(self.end) << 32 | u64::from(self.start)).to_le_bytes()
     }
 
-    fn decode(bytes: [u8; TICKET_BYTES]) -> Ticket {
+    fn decode(bytes: [u8; SPAN_BYTES]) -> Span {
         let packed = u64::from_le_bytes(bytes);
-        Ticket { start: packed as u32, end: (packed >> 32) as u32 }
+        Span { start: packed as u32, end: (packed >> 32) as u32 }
     }
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn decode_answer(bytes: &[u8]) -> Option<Bytes> {
 /// The Python process's side of a prefetch buffer.
 pub(crate) struct PrefetchFiles {
     pub(crate) memory: OwnedFd,
-    pub(crate) tickets: OwnedFd,
+    pub(crate) spans: OwnedFd,
 }
 
 /// The node's side of a prefetch buffer.
@@ -65,10 +65,10 @@ pub(crate) struct PrefetchBuffer {
     writer: PipeWriter,
     reader: PipeReader,
     /// The range in use, from the oldest live message to the end of the newest. It may wrap around.
-    used: Option<Ticket>,
-    /// The messages that are not published yet, and their tickets.
+    used: Option<Span>,
+    /// The messages that are not published yet, and their spans.
     pending: Vec<u8>,
-    pending_tickets: Vec<Ticket>,
+    pending_spans: Vec<Span>,
 }
 
 impl PrefetchBuffer {
@@ -79,29 +79,29 @@ impl PrefetchBuffer {
         ioctl_fionbio(&writer, true)?;
         // This also affects the process, which shares the open file description.
         ioctl_fionbio(&reader, true)?;
-        let files = PrefetchFiles { memory: memory.try_clone()?.into(), tickets: reader.try_clone()?.into() };
+        let files = PrefetchFiles { memory: memory.try_clone()?.into(), spans: reader.try_clone()?.into() };
         Ok((
-            PrefetchBuffer { memory, writer, reader, used: None, pending: Vec::new(), pending_tickets: Vec::new() },
+            PrefetchBuffer { memory, writer, reader, used: None, pending: Vec::new(), pending_spans: Vec::new() },
             files,
         ))
     }
 
     /// Adds a message, which the next [`publish_pending`](PrefetchBuffer::publish_pending) publishes. `None` if the
     /// buffer is full.
-    pub(crate) fn put(&mut self, message: &[u8]) -> Option<Ticket> {
+    pub(crate) fn put(&mut self, message: &[u8]) -> Option<Span> {
         let length = u32::try_from(message.len()).ok().filter(|length| (1..=BUFFER_BYTES).contains(length))?;
-        // The pending tickets must fit in one atomic write to the pipe.
-        let has_capacity = self.pending_tickets.len() < atomic_pipe_bytes() / TICKET_BYTES;
+        // The pending spans must fit in one atomic write to the pipe.
+        let has_capacity = self.pending_spans.len() < atomic_pipe_bytes() / SPAN_BYTES;
         let start = self.offset_for(length).filter(|_| has_capacity)?;
-        let ticket = Ticket { start, end: start + length };
-        self.used = Some(Ticket { start: self.used.map_or(start, |used| used.start), end: ticket.end });
+        let span = Span { start, end: start + length };
+        self.used = Some(Span { start: self.used.map_or(start, |used| used.start), end: span.end });
         self.pending.extend_from_slice(message);
-        self.pending_tickets.push(ticket);
-        Some(ticket)
+        self.pending_spans.push(span);
+        Some(span)
     }
 
     fn offset_for(&self, length: u32) -> Option<u32> {
-        let Some(Ticket { start, end }) = self.used else { return Some(0) };
+        let Some(Span { start, end }) = self.used else { return Some(0) };
         if end < start {
             return (end + length < start).then_some(end);
         }
@@ -114,51 +114,51 @@ impl PrefetchBuffer {
 
     /// Publishes the pending messages. After an error the process has none of them, and they can be recalled.
     pub(crate) fn publish_pending(&mut self) -> io::Result<()> {
-        let Some(first) = self.pending_tickets.first() else { return Ok(()) };
+        let Some(first) = self.pending_spans.first() else { return Ok(()) };
         self.memory.write_all_at(&self.pending, first.start.into())?;
-        self.write_tickets(&self.pending_tickets)?;
+        self.write_spans(&self.pending_spans)?;
         self.pending.clear();
-        self.pending_tickets.clear();
+        self.pending_spans.clear();
         Ok(())
     }
 
     /// Republishes recalled messages.
-    pub(crate) fn write_tickets(&self, tickets: &[Ticket]) -> io::Result<()> {
-        let bytes: Vec<u8> = tickets.iter().flat_map(|ticket| ticket.encode()).collect();
+    pub(crate) fn write_spans(&self, spans: &[Span]) -> io::Result<()> {
+        let bytes: Vec<u8> = spans.iter().flat_map(|span| span.encode()).collect();
         (&self.writer).write_all(&bytes)
     }
 
     /// Recalls the unclaimed messages. The process may concurrently claim one from the middle.
-    pub(crate) fn recall(&mut self) -> Vec<Ticket> {
-        let mut bytes = [0; TICKETS_MAX * TICKET_BYTES];
-        let mut tickets = Vec::new();
+    pub(crate) fn recall(&mut self) -> Vec<Span> {
+        let mut bytes = [0; SPANS_MAX * SPAN_BYTES];
+        let mut spans = Vec::new();
         while let Ok(length @ 1..) = self.reader.read(&mut bytes) {
-            tickets.extend(bytes[..length].as_chunks().0.iter().copied().map(Ticket::decode));
+            spans.extend(bytes[..length].as_chunks().0.iter().copied().map(Span::decode));
         }
         self.pending.clear();
-        tickets.append(&mut self.pending_tickets);
-        tickets
+        spans.append(&mut self.pending_spans);
+        spans
     }
 
     /// Reads a recalled message.
-    pub(crate) fn message(&self, ticket: Ticket) -> io::Result<Vec<u8>> {
-        let mut message = vec![0; (ticket.end - ticket.start) as usize];
-        self.memory.read_exact_at(&mut message, ticket.start.into())?;
+    pub(crate) fn message(&self, span: Span) -> io::Result<Vec<u8>> {
+        let mut message = vec![0; (span.end - span.start) as usize];
+        self.memory.read_exact_at(&mut message, span.start.into())?;
         Ok(message)
     }
 
     /// The answers to these messages, stopping at the first unanswered one.
-    pub(crate) fn answers(&self, tickets: impl Iterator<Item = Ticket>) -> io::Result<Vec<Bytes>> {
-        let mut tickets = tickets.peekable();
-        let Some(&Ticket { start, end }) = tickets.peek() else { return Ok(Vec::new()) };
-        let scanned = self.message(Ticket { start, end: (start + SCAN_BYTES).clamp(end, BUFFER_BYTES) })?;
-        let answer = |ticket: Ticket| decode_answer(scanned.get(ticket.start.checked_sub(start)? as usize..)?);
-        Ok(tickets.map_while(answer).collect())
+    pub(crate) fn answers(&self, spans: impl Iterator<Item = Span>) -> io::Result<Vec<Bytes>> {
+        let mut spans = spans.peekable();
+        let Some(&Span { start, end }) = spans.peek() else { return Ok(Vec::new()) };
+        let scanned = self.message(Span { start, end: (start + SCAN_BYTES).clamp(end, BUFFER_BYTES) })?;
+        let answer = |span: Span| decode_answer(scanned.get(span.start.checked_sub(start)? as usize..)?);
+        Ok(spans.map_while(answer).collect())
     }
 
     /// Frees the messages before `oldest`, or all messages if it is `None`.
-    pub(crate) fn free_before(&mut self, oldest: Option<Ticket>) {
-        self.used = self.used.zip(oldest).map(|(used, oldest)| Ticket { start: oldest.start, end: used.end });
+    pub(crate) fn free_before(&mut self, oldest: Option<Span>) {
+        self.used = self.used.zip(oldest).map(|(used, oldest)| Span { start: oldest.start, end: used.end });
     }
 }
 
@@ -166,18 +166,18 @@ impl PrefetchBuffer {
 impl PrefetchFiles {
     /// Claims the next message, as the process does.
     pub(crate) fn take(&self) -> Option<Vec<u8>> {
-        let mut bytes = [0; TICKET_BYTES];
-        rustix::io::read(&self.tickets, &mut bytes).ok()?;
-        let Ticket { start, end } = Ticket::decode(bytes);
+        let mut bytes = [0; SPAN_BYTES];
+        rustix::io::read(&self.spans, &mut bytes).ok()?;
+        let Span { start, end } = Span::decode(bytes);
         let mut message = vec![0; (end - start) as usize];
         rustix::io::pread(&self.memory, &mut message, start.into()).unwrap();
         Some(message)
     }
 
     /// Writes the first bytes of an answer, as the process does.
-    pub(crate) fn answer(&self, ticket: Ticket, answer: &[u8], written: usize) {
+    pub(crate) fn answer(&self, span: Span, answer: &[u8], written: usize) {
         let header = [!(answer.len() as u32), crc32fast::hash(answer)].map(u32::to_le_bytes).concat();
-        rustix::io::pwrite(&self.memory, &[&header, &answer[..written]].concat(), ticket.start.into()).unwrap();
+        rustix::io::pwrite(&self.memory, &[&header, &answer[..written]].concat(), span.start.into()).unwrap();
     }
 }
 
@@ -211,15 +211,14 @@ mod tests {
     #[test]
     fn answers_are_found_up_to_one_that_is_half_written() {
         let (mut prefetch, child_files) = PrefetchBuffer::new().unwrap();
-        let tickets = [0; 4].map(|_| prefetch.put(&[0; 40]).unwrap());
+        let spans = [0; 4].map(|_| prefetch.put(&[0; 40]).unwrap());
         prefetch.publish_pending().unwrap();
-        let before = prefetch.answers(tickets.into_iter()).unwrap();
-        for (ticket, (answer, written)) in tickets.into_iter().zip([(b"one", 3), (b"two", 3), (b"six", 2), (b"ten", 3)])
-        {
-            child_files.answer(ticket, answer, written);
+        let before = prefetch.answers(spans.into_iter()).unwrap();
+        for (span, (answer, written)) in spans.into_iter().zip([(b"one", 3), (b"two", 3), (b"six", 2), (b"ten", 3)]) {
+            child_files.answer(span, answer, written);
         }
         assert!(before.is_empty());
-        assert_eq!(prefetch.answers(tickets.into_iter()).unwrap(), ["one", "two"]);
+        assert_eq!(prefetch.answers(spans.into_iter()).unwrap(), ["one", "two"]);
     }
 
     #[test]
@@ -233,7 +232,7 @@ mod tests {
     #[test]
     fn no_message_is_overwritten_before_it_is_taken() {
         let (mut prefetch, child_files) = PrefetchBuffer::new().unwrap();
-        let mut waiting: VecDeque<(Ticket, Vec<u8>)> = VecDeque::new();
+        let mut waiting: VecDeque<(Span, Vec<u8>)> = VecDeque::new();
         let (mut seed, mut refused) = (7_u64, 0);
         for step in 0..5_000 {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -241,13 +240,13 @@ mod tests {
             if random % 5 < 3 {
                 let message = vec![step as u8; 1 + random % 32 * 1024];
                 match prefetch.put(&message) {
-                    Some(ticket) => waiting.push_back((ticket, message)),
+                    Some(span) => waiting.push_back((span, message)),
                     None => refused += 1,
                 }
             } else if let Some((_, message)) = waiting.pop_front() {
                 prefetch.publish_pending().unwrap();
                 assert!(child_files.take() == Some(message), "in step {step}");
-                prefetch.free_before(waiting.front().map(|(ticket, _)| *ticket));
+                prefetch.free_before(waiting.front().map(|(span, _)| *span));
             }
         }
         assert!((100..2_000).contains(&refused), "{refused} were refused");

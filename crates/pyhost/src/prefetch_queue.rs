@@ -15,7 +15,7 @@ use starling_runtime::task::TaskArgs;
 
 use crate::frame::{Frame, Header, Kind, QUIET};
 use crate::inputs::InputIds;
-use crate::prefetch::{PrefetchBuffer, PrefetchFiles, Ticket};
+use crate::prefetch::{PrefetchBuffer, PrefetchFiles, Span};
 use crate::process::Process;
 use crate::socket::{append, task_frames};
 use crate::state::results::Reference;
@@ -51,22 +51,21 @@ struct QueueState {
 }
 
 impl QueueState {
-    /// True if the ticket belongs to a task in `tasks`. Any other task already has a thread waiting for it.
-    fn is_queued(&self, ticket: Ticket) -> bool {
-        self.tasks.iter().any(|queued| queued.ticket == ticket)
+    /// True if the span belongs to a task in `tasks`. Any other task already has a thread waiting for it.
+    fn is_queued(&self, span: Span) -> bool {
+        self.tasks.iter().any(|queued| queued.span == span)
     }
 
-    /// Removes and returns the tasks whose tickets were recalled.
-    fn split_off(&mut self, tickets: &[Ticket]) -> Vec<(TaskId, Attempt)> {
-        let still_awaited: Vec<Ticket> =
-            tickets.iter().copied().take_while(|ticket| !self.is_queued(*ticket)).collect();
+    /// Removes and returns the tasks whose spans were recalled.
+    fn split_off(&mut self, spans: &[Span]) -> Vec<(TaskId, Attempt)> {
+        let still_awaited: Vec<Span> = spans.iter().copied().take_while(|span| !self.is_queued(*span)).collect();
         // The pipe has capacity for them, since it held them before.
-        let _ = self.prefetch.write_tickets(&still_awaited);
+        let _ = self.prefetch.write_spans(&still_awaited);
         // Both lists have the same order.
-        let mut tickets = tickets[still_awaited.len()..].iter().peekable();
+        let mut spans = spans[still_awaited.len()..].iter().peekable();
         let (recalled, started): (VecDeque<PrefetchedTask>, VecDeque<PrefetchedTask>) = std::mem::take(&mut self.tasks)
             .into_iter()
-            .partition(|task| self.is_closed || tickets.next_if_eq(&&task.ticket).is_some());
+            .partition(|task| self.is_closed || spans.next_if_eq(&&task.span).is_some());
         self.tasks = started;
         recalled.into_iter().map(|queued| (queued.task, queued.attempt)).collect()
     }
@@ -77,7 +76,7 @@ struct PrefetchedTask {
     attempt: Attempt,
     /// The task's sequence number in the process.
     number: u64,
-    ticket: Ticket,
+    span: Span,
     /// True if the process may write the result to the prefetch buffer, which wakes no thread.
     is_quiet: bool,
 }
@@ -141,7 +140,7 @@ impl PrefetchQueue {
         let state = self.state();
         let Some(current) = state.current.as_ref().filter(|current| current.is_quiet) else { return Ok(Vec::new()) };
         let tasks = || std::iter::once(current).chain(&state.tasks);
-        let outputs = state.prefetch.answers(tasks().map(|task| task.ticket))?;
+        let outputs = state.prefetch.answers(tasks().map(|task| task.span))?;
         let to_frame = |(task, body): (&PrefetchedTask, _)| Frame {
             kind: Kind::Return,
             flags: 0,
@@ -156,7 +155,7 @@ impl PrefetchQueue {
     pub(crate) fn free_finished(&self) {
         let mut state = self.state();
         state.current = None;
-        let oldest = state.tasks.front().map(|queued| queued.ticket);
+        let oldest = state.tasks.front().map(|queued| queued.span);
         state.prefetch.free_before(oldest);
     }
 
@@ -164,8 +163,8 @@ impl PrefetchQueue {
     pub(crate) fn close(&self) -> io::Result<Option<Vec<u8>>> {
         let mut state = self.state();
         state.is_closed = true;
-        let unclaimed = state.prefetch.recall().into_iter().rfind(|ticket| !state.is_queued(*ticket));
-        unclaimed.map(|ticket| state.prefetch.message(ticket)).transpose()
+        let unclaimed = state.prefetch.recall().into_iter().rfind(|span| !state.is_queued(*span));
+        unclaimed.map(|span| state.prefetch.message(span)).transpose()
     }
 }
 
@@ -188,15 +187,15 @@ impl TaskPipeline for PrefetchQueue {
         if is_quiet {
             Header::set_flags(&mut message, QUIET);
         }
-        let Some(ticket) = (!state.is_closed).then(|| state.prefetch.put(&message)).flatten() else { return false };
-        state.tasks.push_back(PrefetchedTask { task, attempt, number, ticket, is_quiet });
+        let Some(span) = (!state.is_closed).then(|| state.prefetch.put(&message)).flatten() else { return false };
+        state.tasks.push_back(PrefetchedTask { task, attempt, number, span, is_quiet });
         true
     }
 
     fn recall_unstarted(&self) -> Vec<(TaskId, Attempt)> {
         let mut state = self.state();
-        let tickets = if state.is_closed { Vec::new() } else { state.prefetch.recall() };
-        state.split_off(&tickets)
+        let spans = if state.is_closed { Vec::new() } else { state.prefetch.recall() };
+        state.split_off(&spans)
     }
 }
 
@@ -257,8 +256,8 @@ mod tests {
     fn a_task_claimed_during_a_recall_stays_in_the_process() {
         let (_process, queue, _child_files) = with_three_tasks();
         let mut state = queue.state();
-        let tickets = state.prefetch.recall();
-        assert_eq!(state.split_off(&[tickets[0], tickets[2]]), [task(0), task(2)]);
+        let spans = state.prefetch.recall();
+        assert_eq!(state.split_off(&[spans[0], spans[2]]), [task(0), task(2)]);
     }
 
     #[test]
@@ -298,7 +297,7 @@ mod tests {
     fn results_in_the_buffer_complete_their_tasks() {
         let (_process, queue, files) = with_tasks(40);
         for queued in queue.state().tasks.range(20..22) {
-            files.answer(queued.ticket, b"out", 3);
+            files.answer(queued.span, b"out", 3);
         }
         let number = queue.make_current(task(20).0, task(20).1).unwrap();
         let results: Vec<_> =

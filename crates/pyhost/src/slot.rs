@@ -138,12 +138,12 @@ impl Slot {
                 .with_allocation(allocation.clone()),
         );
         process.input_ids.release_through(&frame_writer);
-        let (queue, PrefetchFiles { memory, tickets }) = PrefetchQueue::new(&process)?;
+        let (queue, PrefetchFiles { memory, spans }) = PrefetchQueue::new(&process)?;
         let files = vec![
             (Kind::KeepAlivePipe, child_lifeline),
             (Kind::Profile, child_profiles),
             (Kind::Prefetch, memory),
-            (Kind::Ahead, tickets),
+            (Kind::Ahead, spans),
         ];
         let mut slot = Slot::new(process, frame_writer, incoming);
         (slot.queue, slot.files) = (Some(Arc::new(queue)), files);

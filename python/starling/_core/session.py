@@ -58,13 +58,13 @@ class Session(Channel):
         options: bytes = b"",
         is_silent: bool = False,
         is_listed: bool = True,
-        ticket: bytes | None = None,
+        save_request: bytes | None = None,
     ) -> Task:
-        """Submits a call without waiting. With `is_listed`, :meth:`find` can look it up by key. `ticket` is a save
-        request, which asks the worker to save the result in a journal."""
+        """Submits a call without waiting. With `is_listed`, :meth:`find` can look it up by key. `save_request`
+        asks the worker to save the result in a journal."""
         if self.deferrals.unsent and self._has_placeholder(call[1]):
-            return self._buffer_call(key, call, options, is_silent, is_listed, ticket)
-        pieces, inputs = self.prepare_call(key, call, options, ticket)
+            return self._buffer_call(key, call, options, is_silent, is_listed, save_request)
+        pieces, inputs = self.prepare_call(key, call, options, save_request)
         self.has_submitted = True
         prefix = _SUBMIT.pack(len(options), len(inputs)) + options
         if inputs:
@@ -89,7 +89,7 @@ class Session(Channel):
         copy: Any = [bytes(piece) for piece in call[0]], list(call[1])
 
         def send() -> Task:
-            task = self.submit(key, copy, options, is_silent, is_listed=False, ticket=request)
+            task = self.submit(key, copy, options, is_silent, is_listed=False, save_request=request)
             # The cluster did not know this dependent when one of its finished inputs was cancelled.
             if any(it.status == CANCELLED and it in self._cancelled_results for it in uncancelled):
                 self.cancel([task])

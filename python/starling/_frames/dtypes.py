@@ -46,7 +46,7 @@ _ARROW_KINDS: Final = {
     pa.date32(): Kind.DATE,
 }
 _UNKNOWN_CATEGORIES: Final = "__UNKNOWN_CATEGORIES__"
-"""Dask's placeholder category for unknown categories."""
+"""Dask's marker for unknown categories."""
 PROVISIONAL_CATEGORY: Final = "__STARLING_PROVISIONAL__"
 """See :func:`provisional_dtype`."""
 

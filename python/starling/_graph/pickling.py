@@ -265,8 +265,8 @@ class _Pickler:
         output = self._values[key] = Output()
         is_silent = key not in self._graph.outputs or key in self._graph.retained
         plan = self._graph.resume_plan
-        ticket = None if plan is None else plan.ticket(key, self._graph.groups.get(key))
-        return SubmitCall(output, task_key, call[0], call[1], self._options.encode(task_key, part), is_silent, ticket)
+        request = None if plan is None else plan.save_request(key, self._graph.groups.get(key))
+        return SubmitCall(output, task_key, call[0], call[1], self._options.encode(task_key, part), is_silent, request)
 
 
 def _as_argument(value: Any) -> Any:

@@ -14,7 +14,7 @@ from starling._protocol.wire import Buffer
 
 
 class Output:
-    """A placeholder for the task of an earlier command, which may not have been submitted yet. The client releases the
+    """Refers to the task of an earlier command, which may not have been submitted yet. The client releases the
     task when this object is freed."""
 
     __slots__ = ("__weakref__",)
@@ -47,7 +47,7 @@ class SubmitCall:
     options: bytes
     is_silent: bool
     """True if the cluster need not report the task's completion."""
-    ticket: bytes | None = None
+    save_request: bytes | None = None
     """Asks the worker to save the result in a journal."""
 
 

@@ -52,7 +52,7 @@ def _send_steps(
         if isinstance(step, SubmitCall):
             call = step.pieces, [submitted.get(source, source) for source in step.inputs]
             submitted[step.output] = session.submit(
-                step.key, call, step.options, step.is_silent, is_listed=False, ticket=step.ticket
+                step.key, call, step.options, step.is_silent, is_listed=False, save_request=step.save_request
             )
         elif isinstance(step, SendTemplate):
             submitted[step.output] = _submit_template(session, step)

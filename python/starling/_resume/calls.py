@@ -108,7 +108,7 @@ class ResumableCalls:
             request = identity.encode_save_request(
                 job, b"", _NEVER, save_requests.NO_FILES, rules.is_writer_obstacle(obstacle)
             )
-            task = session.submit(key, self._function.call(arguments), options, ticket=request)
+            task = session.submit(key, self._function.call(arguments), options, save_request=request)
             task.fingerprint = obstacle
             job.count({obstacle: 1}, tasks=1)
             return task
@@ -123,7 +123,7 @@ class ResumableCalls:
             saved, priority = None, Priority.ALWAYS if traits.outputs else self._priority
             files = KnownFiles(traits.paths, {place.key: traits.outputs} if traits.outputs else {})
             request = identity.encode_save_request(job, place.receipt, priority, files, bool(traits.outputs))
-            task = session.submit(key, self._function.call(arguments), options, ticket=request)
+            task = session.submit(key, self._function.call(arguments), options, save_request=request)
             job.count(tasks=1)
         # Only the dependents of the same draw may be resumed.
         task.fingerprint = record_key if self._is_pure else in_epoch(record_key, saved.run if saved else job.run)

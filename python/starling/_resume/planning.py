@@ -298,7 +298,7 @@ class ResumePlan:
         """True if the result must not be split into parts, which are never saved."""
         return key in self._keys and (type(key) is str or self._priorities.get(key) == Priority.ALWAYS)
 
-    def ticket(self, key: Key, steps: list[Key] | None) -> bytes | None:
+    def save_request(self, key: Key, steps: list[Key] | None) -> bytes | None:
         """The save request of a task, which may be fused from several steps."""
         steps = steps or [key]
         self._absorb_inputs(steps)

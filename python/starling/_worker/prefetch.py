@@ -14,9 +14,9 @@ from typing import Final, TypeAlias
 from starling._protocol import wire
 from starling._protocol.wire import Received, Value
 
-_TICKET: Final = struct.Struct("<II")
+_SPAN: Final = struct.Struct("<II")
 """The start and end offsets of a task's frames in the shared memory."""
-_TICKET_BYTES: Final = _TICKET.size
+_SPAN_BYTES: Final = _SPAN.size
 _FIRST_FRAME: Final = wire.ONE_PIECE_FRAME
 _CALL_AT: Final = _FIRST_FRAME.size
 _OUTPUT_HEADER: Final = struct.Struct("<iI")
@@ -32,32 +32,32 @@ Run: TypeAlias = Callable[[int, Received, list[Received]], tuple[bytes, int]]
 
 
 class PrefetchBuffer:
-    """Shared memory that holds queued tasks, and a pipe with one ticket (an offset range) per task. Whoever reads a
-    ticket owns the task, which lets the node revoke it."""
+    """Shared memory that holds queued tasks, and a pipe with one span (an offset range) per task. Whoever reads a
+    span owns the task, which lets the node revoke it."""
 
-    def __init__(self, memory: int, tickets: int) -> None:
+    def __init__(self, memory: int, spans: int) -> None:
         self._memory = mmap.mmap(memory, 0)
         os.close(memory)
         # The pipe is non-blocking for the node, and must be for us too.
-        self.tickets = io.FileIO(tickets)
+        self.spans = io.FileIO(spans)
 
     def serve(self, run: Run, send: Callable[[bytes, int], None], should_continue: Callable[[], bool]) -> None:
         """Runs prefetched tasks while there are any and `should_continue()` is true. The node may have revoked them
         all."""
-        memory, take = self._memory, self.tickets.read
-        ticket = take(_TICKET_BYTES)
-        while ticket:
-            start, end = _TICKET.unpack(ticket)
+        memory, take = self._memory, self.spans.read
+        span = take(_SPAN_BYTES)
+        while span:
+            start, end = _SPAN.unpack(span)
             _, kind, _, flags, number, pieces, _ = _FIRST_FRAME.unpack_from(memory, start)
             if kind == wire.RUN and pieces == 1:
                 frame, descriptor = run(number, memory[start + _CALL_AT : end], [])
             else:
                 frame, descriptor = run(*_call_of(memory[start:end]))
             # The node sends no task over the socket until it sees this completion, so the socket need not be polled.
-            ticket = take(_TICKET_BYTES) if should_continue() else b""
+            span = take(_SPAN_BYTES) if should_continue() else b""
             # Only the last task's completion must wake the node. Writing the others to shared memory saves a system
             # call.
-            if ticket and flags == wire.QUIET and len(frame) <= end - start and frame[4:8] == _PLAIN_RETURN:
+            if span and flags == wire.QUIET and len(frame) <= end - start and frame[4:8] == _PLAIN_RETURN:
                 body = frame[_BODY_AT:]
                 record = _OUTPUT_HEADER.pack(~len(body), zlib.crc32(body)) + body
                 memory[start : start + len(record)] = record

@@ -72,7 +72,7 @@ class Slot:
         # The number of threads that wait for a call.
         self._idle_threads = 0
         self._client: Client | None = None
-        # The node queues the next tasks here while one is running. The shared memory arrives before the ticket pipe.
+        # The node queues the next tasks here while one is running. The shared memory arrives before the span pipe.
         self._prefetch: PrefetchBuffer | None = None
         self._prefetch_memory = -1
         self._poller = select.poll()
@@ -116,7 +116,7 @@ class Slot:
             heap.release_freed_memory()
             ready = self._poller.poll()
         # The connection was registered last, so if it is ready, it comes last in the list.
-        return ready[-1][0] == prefetch.tickets.fileno()
+        return ready[-1][0] == prefetch.spans.fileno()
 
     def _handle_frames(self, frames: list[Frame]) -> None:
         """Handles frames from the socket, and runs the tasks among them."""
@@ -177,7 +177,7 @@ class Slot:
             self._prefetch_memory = frame.descriptor
         elif frame.kind == wire.AHEAD:
             self._prefetch = PrefetchBuffer(self._prefetch_memory, frame.descriptor)
-            for connection in (self._prefetch.tickets, self._connection):
+            for connection in (self._prefetch.spans, self._connection):
                 self._poller.register(connection.fileno(), select.POLLIN)
         elif frame.kind == wire.CANCEL:
             for thread, number in list(self._running.items()):
@@ -269,7 +269,7 @@ class Slot:
         """In a child forked by a task: closes its copies of the sockets, which belong to the parent."""
         task_context.is_forked = True
         self._connection.forget()
-        for other in (self._prefetch.tickets if self._prefetch else None, self._profiles):
+        for other in (self._prefetch.spans if self._prefetch else None, self._profiles):
             if other is not None:
                 other.close()
 

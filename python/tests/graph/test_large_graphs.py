@@ -1,4 +1,4 @@
-"""Large graphs: placeholders for the tasks of layers, templates, and the release of outputs during submission."""
+"""Large graphs: lazy tasks, templates, and the release of outputs during submission."""
 
 from __future__ import annotations
 

@@ -22,11 +22,11 @@ from starling._dask_compat.exchange import exchange_tasks
 from starling._dask_compat.graphs import Task, TaskRef
 
 WORKERS, MEMORY_BYTES = 3, 180_000_000
-# Idle workers may take the results of the last joins, so that these have to be a small share of the bytes.
+# Idle workers may take the results of the last reads, so that these have to be a small share of the bytes.
 SOURCES, BUNDLES = 48, 144
 PIECE_BYTES = 80_000
 SCHEDULER, DASHBOARD = "/ip4/10.77.0.1/tcp/8786", "127.0.0.1:8787"
-LABEL = "join</script>"
+LABEL = "read</script>"
 
 
 def shell(commands: str) -> None:
@@ -51,20 +51,20 @@ def start_worker(nodes: Nodes, number: int, disk_size: str | None) -> subprocess
 
 
 def exchange(client: Client, name: str, sources: int) -> bool:
-    """True if each join has received its piece of every cut. Two tasks take its result, so that none is fused."""
+    """True if each read has received its piece of every write. Two tasks take its result, so that none is fused."""
 
-    def cut(source):
+    def write(source):
         return [np.full(PIECE_BYTES // 8, source * BUNDLES + bundle) for bundle in range(BUNDLES)]
 
-    cuts = {(f"cut-{name}", source): Task((f"cut-{name}", source), cut, source) for source in range(sources)}
-    graph, bundles = exchange_tasks(f"exchange-{name}", list(cuts), BUNDLES)
+    writes = {(f"write-{name}", source): Task((f"write-{name}", source), write, source) for source in range(sources)}
+    graph, bundles = exchange_tasks(f"exchange-{name}", list(writes), BUNDLES)
     for number, bundle in enumerate(bundles):
-        join = (f"{LABEL}-{name}", number)
-        graph[join] = Task(join, np.concatenate, TaskRef(bundle))
+        read = (f"{LABEL}-{name}", number)
+        graph[read] = Task(read, np.concatenate, TaskRef(bundle))
         for reduce in (np.sum, np.max):
-            graph[reduce.__name__ + name, number] = Task((reduce.__name__ + name, number), reduce, TaskRef(join))
+            graph[reduce.__name__ + name, number] = Task((reduce.__name__ + name, number), reduce, TaskRef(read))
     wanted = [[(function + name, number) for number in range(BUNDLES)] for function in ("sum", "max")]
-    sums, maxima = client.get(cuts | graph, wanted)
+    sums, maxima = client.get(writes | graph, wanted)
     values = np.arange(sources * BUNDLES).reshape(sources, BUNDLES)
     return np.array_equal(sums, values.sum(axis=0) * (PIECE_BYTES // 8)) and np.array_equal(maxima, values[-1])
 

@@ -50,7 +50,7 @@ def count_exchanges(collection: Any) -> int:
 
 
 def count_bundles(array: Any) -> int:
-    """The number of joins that have several targets."""
+    """The number of reads that have several targets."""
     return sum("-read-" in key[0] for key in array.dask)
 
 
@@ -257,8 +257,10 @@ def test_a_dependent_of_a_bundled_target_takes_only_that_target(client: Client, 
 @pytest.mark.parametrize("program", [lambda it: it.rechunk((-1, 8)), lambda it: it[:, PERMUTATION]])
 def test_pieces_are_pickled_out_of_band_and_always_alike(program: Callable[[Any], Any]) -> None:
     graph = dict(program(da.random.default_rng(0).random((4096, 36), chunks=(1024, 12))).dask)
-    cut = next(key for key in graph if "-write-" in key[0])
-    first, second = ([call_format.pickle_result(it) for it in dask.get(graph, cut) if it is not None] for _ in range(2))
+    write = next(key for key in graph if "-write-" in key[0])
+    first, second = (
+        [call_format.pickle_result(it) for it in dask.get(graph, write) if it is not None] for _ in range(2)
+    )
     assert all(len(head) < 300 for head, _ in first)
     assert [b"".join(it) for it in first] == [b"".join(it) for it in second]
 

@@ -93,16 +93,16 @@ def address() -> str:
     return str(get_worker().address)
 
 
-def cut(folder: Path, number: int, is_seeded: bool) -> list[list[int]]:
-    meet(folder, "cut")
+def write(folder: Path, number: int, is_seeded: bool) -> list[list[int]]:
+    meet(folder, "write")
     rows = list(range(number * ROWS, (number + 1) * ROWS))
     random.Random(number if is_seeded else None).shuffle(rows)
     # The parts have the same lengths each time.
     return [rows[target::TARGETS] for target in range(TARGETS)]
 
 
-def join(folder: Path, pieces: list[list[int]]) -> list[int]:
-    meet(folder, "join")
+def read(folder: Path, pieces: list[list[int]]) -> list[int]:
+    meet(folder, "read")
     return list(itertools.chain.from_iterable(pieces))
 
 
@@ -118,10 +118,10 @@ def pause(folder: Path, rows: Any) -> Any:
 
 def shuffle(folder: Path, is_seeded: bool = False) -> tuple[dict[Any, Task], list[Any]]:
     token = dask.base.tokenize(folder)
-    cuts = [Task((f"draw-{token}", number), cut, folder, number, is_seeded) for number in range(SOURCES)]
-    graph, bundles = exchange_tasks(f"exchange-{token}", [task.key for task in cuts], TARGETS)
-    joins = [Task((f"join-{token}", number), join, folder, TaskRef(key)) for number, key in enumerate(bundles)]
-    return graph | {task.key: task for task in cuts + joins}, [task.key for task in joins]
+    writes = [Task((f"draw-{token}", number), write, folder, number, is_seeded) for number in range(SOURCES)]
+    graph, bundles = exchange_tasks(f"exchange-{token}", [task.key for task in writes], TARGETS)
+    reads = [Task((f"read-{token}", number), read, folder, TaskRef(key)) for number, key in enumerate(bundles)]
+    return graph | {task.key: task for task in writes + reads}, [task.key for task in reads]
 
 
 def kill_halfway(cluster: Cluster, folder: Path, compute: Callable[[], Any]) -> Any:
@@ -141,8 +141,8 @@ def paused_sum(folder: Path, pieces: list[list[int]]) -> int:
 
 def paused_sums(folder: Path, prefix: str) -> tuple[dict[Any, Task], list[str]]:
     """A shuffle whose results are so small that the client receives them at once."""
-    graph, joins = shuffle(folder)
-    sums = [Task(f"{prefix}-{dask.base.tokenize(key)}", paused_sum, *graph.pop(key).args) for key in joins]
+    graph, reads = shuffle(folder)
+    sums = [Task(f"{prefix}-{dask.base.tokenize(key)}", paused_sum, *graph.pop(key).args) for key in reads]
     return graph | {task.key: task for task in sums}, [task.key for task in sums]
 
 
@@ -185,7 +185,7 @@ def test_a_change_fails_if_the_program_has_seen_a_part(cluster: Cluster, tmp_pat
 
 
 def drawn_frame(number: int, folder: Path) -> pd.DataFrame:
-    meet(folder, "cut")
+    meet(folder, "write")
     return pd.DataFrame({"id": np.arange(ROWS) + number * ROWS, "key": np.random.default_rng().permutation(ROWS)})
 
 
@@ -213,7 +213,7 @@ def test_a_persisted_frame_is_replaced_although_its_shuffle_has_many_pieces(
     meta = pd.DataFrame({"id": [0], "key": [0]})[:0]
     rows = dd.from_map(drawn_frame, range(SOURCES), folder=tmp_path, meta=meta).shuffle("key", npartitions=TARGETS)
     with dask.config.set({"starling.native": "off", "scheduler": cluster.client}):
-        rows = rows.map_partitions(lambda part: meet(tmp_path, "join") or part, meta=meta).persist()
+        rows = rows.map_partitions(lambda part: meet(tmp_path, "read") or part, meta=meta).persist()
         wait(rows, TIMEOUT_SECONDS)
         cluster.kill_victim()
         assert sorted(rows.id.compute()) == ALL_ROWS
@@ -278,7 +278,7 @@ def test_a_measured_join_on_the_engine_is_repeated(cluster: Cluster, tmp_path: P
 
 def keyed_by_attempt(number: int, folder: Path) -> pd.DataFrame:
     """Each call gives the rows a new key."""
-    meet(folder, "cut")
+    meet(folder, "write")
     return pd.DataFrame({"id": np.arange(ROWS) + number * ROWS, "key": random.SystemRandom().randrange(10**9)})
 
 

@@ -1,4 +1,4 @@
-"""An exchange in a Dask graph: on a cluster, each join fetches only its own pieces."""
+"""An exchange in a Dask graph: on a cluster, each read fetches only its own pieces."""
 
 from __future__ import annotations
 
@@ -21,33 +21,33 @@ def graph_of(side, on_load=None):
         def __reduce__(self):
             return on_load
 
-    def cut(source):
+    def write(source):
         pieces = [(side, source, bundle) for bundle in range(BUNDLES)]
         return [*pieces[:-1], Piece()] if on_load else pieces
 
-    cuts = {(f"cut-{side}", source): Task((f"cut-{side}", source), cut, source) for source in range(SOURCES)}
-    tasks, keys = exchange_tasks(f"exchange-{side}", list(cuts), BUNDLES)
-    return cuts | tasks, keys
+    writes = {(f"write-{side}", source): Task((f"write-{side}", source), write, source) for source in range(SOURCES)}
+    tasks, keys = exchange_tasks(f"exchange-{side}", list(writes), BUNDLES)
+    return writes | tasks, keys
 
 
-def test_a_join_takes_its_bundle_of_two_exchanges(client):
+def test_a_read_takes_its_bundle_of_two_exchanges(client):
     (left, left_keys), (right, right_keys) = graph_of("left"), graph_of("right")
-    joins = {
-        ("join", number): Task(("join", number), lambda *sides: sides, *map(TaskRef, keys))
+    reads = {
+        ("read", number): Task(("read", number), lambda *sides: sides, *map(TaskRef, keys))
         for number, keys in enumerate(zip(left_keys, right_keys, strict=True))
     }
-    graph, wanted = left | right | joins, [*joins, left_keys[1]]
+    graph, wanted = left | right | reads, [*reads, left_keys[1]]
     assert client.get(graph, wanted) == list(dask.get(graph, wanted))
 
 
 @pytest.mark.parametrize("count", [1, 2])
 def test_other_bundles_are_not_loaded_even_after_dask_has_fused_the_graph(client, count):
     graph, keys = graph_of("left", on_load=(os.stat, ("",)))
-    joins = {("join", number): Task(("join", number), len, TaskRef(keys[number])) for number in range(count)}
-    assert client.get(fuse_linear_task_spec(graph | joins, list(joins)), list(joins)) == [SOURCES] * count
+    reads = {("read", number): Task(("read", number), len, TaskRef(keys[number])) for number in range(count)}
+    assert client.get(fuse_linear_task_spec(graph | reads, list(reads)), list(reads)) == [SOURCES] * count
 
 
-def test_a_cut_that_is_also_wanted_stays_whole(client):
+def test_a_write_that_is_also_wanted_stays_whole(client):
     graph, keys = graph_of("left")
-    wanted = [("cut-left", 2), *keys]
+    wanted = [("write-left", 2), *keys]
     assert client.get(graph, wanted) == list(dask.get(graph, wanted))

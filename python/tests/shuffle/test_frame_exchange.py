@@ -130,7 +130,7 @@ def test_programs_give_the_results_of_dask_and_run_each_function_once(program, m
 
 def test_one_task_joins_both_sides_of_a_merge_and_consumes_them(client, submitted):
     client.gather(client.compute(table().merge(rates(), on="key").map_partitions(lambda part: part.x).sum()))
-    # Beside the sources, their two cuts and the consumers, there are two plans and the sum.
+    # Beside the sources, their two writes and the consumers, there are two plans and the sum.
     assert submitted.total() == 4 * SOURCES + 3
 
 

@@ -129,7 +129,7 @@ def test_keys_are_hashed_as_by_dask(shape):
         assert_frame_equal(actual, expr.operation(frame, *expr.operands[1:]), check_exact=True)
 
 
-def cut_of(frame, count, **options):
+def write_of(frame, count, **options):
     expr, graph = lower([frame] * 2, npartitions=count, **options)
     layer = tasks_of(expr)
     return dask.get(graph | layer, (f"write-{expr._name}", 0))
@@ -143,12 +143,12 @@ def test_pieces_hold_only_their_own_rows():
     rows = np.arange(20_000)
     words = pd.array([f"{number:010}" for number in rows], "string[pyarrow]")
     frame = pd.DataFrame({"n": rows, "x": rows / 2, "s": words, "c": pd.Categorical(words)})
-    cut = cut_of(frame, 50)
+    write = write_of(frame, 50)
     # The integer, the code and the label have 2 bytes each, and the string has 1 for its length.
-    assert pickled_bytes(cut) < 1.03 * len(frame) * (2 + 8 + 11 + 2 + 2)
-    assert pickled_bytes(cut_of(frame, 50, selected=[3])) < 1.3 * pickled_bytes(cut) / 50
-    assert pickle.dumps(cut[:-1]) == pickle.dumps(cut_of(frame.copy(), 50)[:-1])
-    assert len(serialization.dumps_result(cut_of(frame, 2)[0])) == 3
+    assert pickled_bytes(write) < 1.03 * len(frame) * (2 + 8 + 11 + 2 + 2)
+    assert pickled_bytes(write_of(frame, 50, selected=[3])) < 1.3 * pickled_bytes(write) / 50
+    assert pickle.dumps(write[:-1]) == pickle.dumps(write_of(frame.copy(), 50)[:-1])
+    assert len(serialization.dumps_result(write_of(frame, 2)[0])) == 3
 
 
 def test_the_graph_and_the_summaries_grow_with_sources_plus_targets():
@@ -156,7 +156,7 @@ def test_the_graph_and_the_summaries_grow_with_sources_plus_targets():
     expr, _ = lower([frame] * 40, npartitions=4000, selected=range(30))
     layer = tasks_of(expr.substitute_parameters({"_partitions": None}))
     assert sum(len(task.dependencies) for task in layer.values()) < 4 * (40 + 4000)
-    assert pickled_bytes(cut_of(frame, 4000)[-1:]) < 3000
+    assert pickled_bytes(write_of(frame, 4000)[-1:]) < 3000
 
 
 def test_sizes_are_estimated_from_the_largest_shares():

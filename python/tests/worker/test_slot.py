@@ -29,9 +29,9 @@ TIMEOUT_SECONDS = 60
 class Node:
     """The node's ends of the sockets to a process, and of its prefetch buffer."""
 
-    def __init__(self, node_socket: socket.socket, memory: int, tickets: int, profiles: socket.socket) -> None:
+    def __init__(self, node_socket: socket.socket, memory: int, spans: int, profiles: socket.socket) -> None:
         self.connection = Connection(node_socket)
-        self.memory, self.tickets, self.used = memory, tickets, 0
+        self.memory, self.spans, self.used = memory, spans, 0
         self.profiles = Connection(profiles)
 
     def run(self, number: int, function: Callable[..., Any], *args: Any) -> None:
@@ -42,12 +42,12 @@ class Node:
         self.prefetch_frames(frame_of(wire.RUN, number, call(function, *args)))
 
     def prefetch_frames(self, *messages: bytes) -> None:
-        tickets = b""
+        spans = b""
         for message in messages:
             start, self.used = self.used, self.used + len(message)
             os.pwrite(self.memory, message, start)
-            tickets += struct.pack("<II", start, self.used)
-        os.write(self.tickets, tickets)
+            spans += struct.pack("<II", start, self.used)
+        os.write(self.spans, spans)
 
     def frames(self) -> Iterator[Frame]:
         while frames := self.connection.receive():
@@ -75,24 +75,24 @@ def node() -> Iterator[Node]:
     """The node's side of a process that has completed the handshake."""
     (node_socket, worker_socket), (profiles, worker_profiles) = socket.socketpair(), socket.socketpair()
     profiles.settimeout(TIMEOUT_SECONDS)
-    memory, (worker_tickets, tickets) = memfd.create(), os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    memory, (worker_spans, spans) = memfd.create(), os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
     os.ftruncate(memory, 256 * 1024)
     environment = {**os.environ, "PYTHONPATH": PYTHON_PATH}
     process = subprocess.Popen(
         [sys.executable, "-m", "starling.worker", "--fd", "0"], stdin=worker_socket, env=environment
     )
     worker_socket.close()
-    node = Node(node_socket, memory, tickets, profiles)
+    node = Node(node_socket, memory, spans, profiles)
     node.connection.put(wire.HELLO, 0, b"{}")
     node.connection.put(wire.PROFILE, 0, b"", worker_profiles.detach())
     node.connection.put(wire.PREFETCH, 0, b"", os.dup(memory))
-    node.connection.put(wire.AHEAD, 0, b"", worker_tickets)
+    node.connection.put(wire.AHEAD, 0, b"", worker_spans)
     node.connection.flush()
     assert next(node.frames()).kind == wire.HELLO
     yield node
     process.kill()
     process.wait()
-    for descriptor in (node_socket.detach(), memory, tickets, profiles.detach()):
+    for descriptor in (node_socket.detach(), memory, spans, profiles.detach()):
         os.close(descriptor)
 
 

@@ -19,31 +19,31 @@ const PROCESS_BYTES_MIN: u64 = 64 * 1024 * 1024;
 
 #[derive(Default)]
 pub(crate) struct AdmissionQueue {
-    tickets: Mutex<VecDeque<u64>>,
-    next_ticket: AtomicU64,
-    /// True if there are tickets.
+    waiters: Mutex<VecDeque<u64>>,
+    next_number: AtomicU64,
+    /// True if there are waiters.
     has_waiters: AtomicBool,
     changed: Condvar,
 }
 
 /// A position in the queue, which is released on drop.
-struct Ticket<'a>(&'a AdmissionQueue, u64);
+struct Waiter<'a>(&'a AdmissionQueue, u64);
 
 impl AdmissionQueue {
     /// Waits until this task is at the head of the queue, and then calls `try_acquire` until it returns a value.
     pub(crate) fn wait<T>(&self, mut try_acquire: impl FnMut() -> Option<T>) -> Result<T, HostError> {
-        let Ticket(queue, number) = &self.join();
+        let Waiter(queue, number) = &self.join();
         loop {
-            let is_first = queue.tickets.lock().front() == Some(number);
+            let is_first = queue.waiters.lock().front() == Some(number);
             if let Some(acquired) = is_first.then(&mut try_acquire).flatten() {
                 return Ok(acquired);
             }
             if is_cancelled() {
                 return Err(HostError::Cancelled);
             }
-            let mut tickets = queue.tickets.lock();
-            if is_first || tickets.front() != Some(number) {
-                queue.changed.wait_for(&mut tickets, POLL_INTERVAL);
+            let mut waiters = queue.waiters.lock();
+            if is_first || waiters.front() != Some(number) {
+                queue.changed.wait_for(&mut waiters, POLL_INTERVAL);
             }
         }
     }
@@ -55,20 +55,20 @@ impl AdmissionQueue {
         }
     }
 
-    fn join(&self) -> Ticket<'_> {
-        let mut tickets = self.tickets.lock();
-        let number = self.next_ticket.fetch_add(1, Ordering::Relaxed);
-        tickets.push_back(number);
+    fn join(&self) -> Waiter<'_> {
+        let mut waiters = self.waiters.lock();
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        waiters.push_back(number);
         self.has_waiters.store(true, Ordering::Relaxed);
-        Ticket(self, number)
+        Waiter(self, number)
     }
 }
 
-impl Drop for Ticket<'_> {
+impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        let mut tickets = self.0.tickets.lock();
-        tickets.retain(|number| *number != self.1);
-        self.0.has_waiters.store(!tickets.is_empty(), Ordering::Relaxed);
+        let mut waiters = self.0.waiters.lock();
+        waiters.retain(|number| *number != self.1);
+        self.0.has_waiters.store(!waiters.is_empty(), Ordering::Relaxed);
         self.0.changed.notify_all();
     }
 }

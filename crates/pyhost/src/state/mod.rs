@@ -1,7 +1,7 @@
 //! State that lives in Python processes: unpicklable results, and actors.
 //!
-//! Each is created by a task, whose output is a placeholder pinned to the worker. The state lives as long as the store
-//! holds the placeholder. If the state is lost first, the pin is released and the scheduler reruns the task.
+//! Each is created by a task, whose output is a stub pinned to the worker. The state lives as long as the store
+//! holds the stub. If the state is lost first, the pin is released and the scheduler reruns the task.
 
 pub(crate) mod actor;
 pub(crate) mod mailbox;
@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CRASHES_MAX: usize = 5;
 const CRASH_WINDOW: Duration = Duration::from_secs(60);
 
-/// The placeholder output of some state. Dropping this releases its pin.
+/// The stub output of some state. Dropping this releases its pin.
 struct PinnedOutput {
     pin: OutputPin,
     /// Shared with the executor, and then with the store, which therefore does not spill it.

@@ -27,7 +27,7 @@ class RepetitionLimit:
         self._work: dict[str, _Work] = {}
 
     def check(self, result: Value, operands: Iterable[Value]) -> Value:
-        """Returns the result of one operation, or a placeholder if its SQL has too many copies of earlier ones."""
+        """Returns the result of one operation, or a marker if its SQL has too many copies of earlier ones."""
         if not isinstance(result, Column) or result.sql in self._work or result.sql.isidentifier():
             return result
         texts = {item.sql for item in operands if isinstance(item, Column) and item.sql in self._work}

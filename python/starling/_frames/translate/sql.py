@@ -54,10 +54,10 @@ class Cte:
 
     def text(self, used: set[str], rewrite: Callable[[str], str] = str) -> str:
         used_positions = [i for i, name in enumerate(self.columns) if name in used]
-        placeholder = "count(*) AS one" if self.is_reduction else "1 AS one"
+        constant = "count(*) AS one" if self.is_reduction else "1 AS one"
         return " UNION ALL ".join(
             rewrite(
-                f"SELECT {', '.join(f'{values[i]} AS {self.columns[i]}' for i in used_positions) or placeholder} {tail}"
+                f"SELECT {', '.join(f'{values[i]} AS {self.columns[i]}' for i in used_positions) or constant} {tail}"
             )
             for values, tail in self.selects
         )

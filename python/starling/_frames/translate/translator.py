@@ -40,7 +40,7 @@ _SPECIAL_RULES: Final[dict[str, list[tuple[Callable[[Expr], bool], Rule]]]] = {}
 NEEDS_OPTIMIZER: Final = UnsupportedColumn(
     Reason("labels, order or partitions that Dask's optimizer chooses", Code.NEEDS_OPTIMIZER), has_no_fallback=True
 )
-"""If a result needs this placeholder, the planner runs Dask's optimizer and translates again."""
+"""If a result needs this marker, the planner runs Dask's optimizer and translates again."""
 DEPENDS_ON_SAMPLE: Final = unsupported_layout(
     Reason("labels, order or partitions that depend on the sample of a sort", Code.SORT_SAMPLE)
 )
@@ -301,7 +301,7 @@ class Translator:
         return Column(f"({require_column(frame.order[0].value).sql} / {2**ROW_BITS})", INT64, may_be_null=False)
 
     def unknown_layout(self, expr: Expr, *checks: str) -> UnsupportedColumn | None:
-        """A placeholder if the expression's partitioning may still change or requires a computation, and otherwise
+        """A marker if the expression's partitioning may still change or requires a computation, and otherwise
         None.
 
         `checks` names the self-checks for the caller's assumptions about that partitioning.

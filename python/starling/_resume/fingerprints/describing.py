@@ -160,7 +160,7 @@ class Describer:
             traits.obstacle = "a task has a form that Starling does not know"
             return b"", list(node.dependencies), traits
         self._sample(key[0] if type(key) is tuple and key else id(getattr(node, "func", None)))
-        # The nodes of a `Blockwise` layer have placeholders as their keys.
+        # The nodes of a `Blockwise` layer have symbolic keys.
         named = (it for it in fused_nodes if type(it.key) is str and not it.key.startswith("__dask_blockwise__"))
         calls = (it for it in named if _has_impure_key(it.key))
         traits.is_impure = (_has_impure_key(key) and _may_be_impure(node)) or any(map(_may_be_impure, calls))

@@ -20,7 +20,7 @@ from starling._frames.translate.frame import Frame
 from starling._frames.translate.translator import Translator, rule
 
 _TOKEN: Final = re.compile(r"""'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|`[^`]+`|@\w+|[&|]""")
-_PLACEHOLDER: Final = "_starling_"
+_NAME_PREFIX: Final = "_starling_"
 _ARITHMETIC: Final = {ast.Add: "Add", ast.Sub: "Sub", ast.Mult: "Mul", ast.Div: "Div"}
 _WITHOUT_NUMEXPR: Final = {ast.FloorDiv: "FloorDiv", ast.Mod: "Mod", ast.Pow: "Pow"}
 _COMPARISONS: Final = {ast.Lt: "LT", ast.LtE: "LE", ast.Gt: "GT", ast.GtE: "GE", ast.Eq: "EQ", ast.NotEq: "NE"}
@@ -55,7 +55,7 @@ class _Builder:
         self._tokens: dict[str, str] = {}
 
     def build(self, text: str, is_filter: bool) -> Expr:
-        require(type(text) is str and _PLACEHOLDER not in text and self._frame._meta.columns.nlevels == 1, _REASON)
+        require(type(text) is str and _NAME_PREFIX not in text and self._frame._meta.columns.nlevels == 1, _REASON)
         lines = [line.strip() for line in text.splitlines() if line.strip()]
         for line in lines:
             (statement,) = ast.parse(_TOKEN.sub(self._replace_token, line).strip()).body
@@ -78,7 +78,7 @@ class _Builder:
         if token in ("&", "|"):
             # pandas gives them the precedence of these.
             return " and " if token == "&" else " or "
-        self._tokens[name := f"{_PLACEHOLDER}{len(self._tokens)}"] = token
+        self._tokens[name := f"{_NAME_PREFIX}{len(self._tokens)}"] = token
         return f" {name} "
 
     def _make(self, operation: str, *operands: Any) -> Expr:
