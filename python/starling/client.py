@@ -42,6 +42,7 @@ from starling._distributed.refused import no_attribute
 from starling._frames import hooks as frame_hooks
 from starling._protocol.call_format import StandIn
 from starling._server import running_nodes
+from starling._resume import hooks as resume_hooks
 from starling._settings.config import user_settings
 from starling._shuffle import hooks as shuffle_hooks
 from starling._sql.parameters import Parameters
@@ -493,7 +494,9 @@ class Client(
 
 
 open_clients.client_class = Client
-open_clients.listeners.extend((dask_config.update_overrides, frame_hooks.update, shuffle_hooks.update))
+open_clients.listeners.extend(
+    (dask_config.update_overrides, resume_hooks.update, frame_hooks.update, shuffle_hooks.update)
+)
 startup_hooks.append(frame_hooks.prepare_engine)
 
 

@@ -219,7 +219,7 @@ class _FileLock(Lock):
     _wait = staticmethod(_wait_in_slot)
 
     @classmethod
-    def of(cls, path: object) -> _FileLock:
+    def of(cls, path: object = None) -> _FileLock:
         """The lock for this path, or a new lock if `path` is not a path."""
         if not isinstance(path, (str, os.PathLike)):
             return cls()

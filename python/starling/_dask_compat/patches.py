@@ -183,8 +183,8 @@ PATCHES: Final[dict[str, Patch]] = {
     ),
     "tokenize_parquet": Patch(
         f"{_FRAMES}.io.parquet:ReadParquet.__dask_tokenize__",
-        "names a read of many Parquet files without hashing each of its partitions",
-        "Dask's optimizer is slower for tables of many files",
+        "names a read of Parquet files without inspecting and hashing unchanged ones again",
+        "`read_parquet` and Dask's optimizer are slower",
         "self",
         since=(2025, 4),
     ),
@@ -480,9 +480,6 @@ PATCHES: Final[dict[str, Patch]] = {
         "threading:Thread.start",
         "tracks the threads that tasks start, while a cluster with `processes=False` is open",
         applied_by="_worker",
-    ),
-    "zarr_setters": Patch(
-        "sys:meta_path", "notes the tasks of resumable jobs that write to Zarr arrays themselves", applied_by="_worker"
     ),
     "numpy_allocator": Patch(
         "numpy:ndarray", "allocates large arrays in shared memory in workers", applied_by="_worker"

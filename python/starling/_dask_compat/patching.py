@@ -12,7 +12,7 @@ import inspect
 import sys
 import types
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from starling._dask_compat import import_hooks, releases
@@ -30,6 +30,26 @@ _reported: set[str] = set()
 def attach(key: str, wrapper: Wrapper) -> None:
     """Wraps the target of a patch, now or when its package is imported. Warns if the target is missing."""
     _when_found(key, lambda owner, name: _wrap(owner, name, wrapper, PATCHES[key].in_place))
+
+
+def attach_all(wrappers: Mapping[str, Wrapper], is_active: Callable[[], object] | None = None) -> None:
+    """Attaches a feature's wrappers, by the keys of their patches. With `is_active`, they get calls only while that is
+    true."""
+    for key, wrapper in wrappers.items():
+        attach(key, wrapper if is_active is None else functools.partial(_call_if, is_active, wrapper))
+
+
+def _call_if(
+    is_active: Callable[[], object], wrapper: Wrapper, original: Callable[..., Any], /, *args: Any, **kwargs: Any
+) -> Any:
+    return wrapper(original, *args, **kwargs) if is_active() else original(*args, **kwargs)
+
+
+def bind_call(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> inspect.BoundArguments:
+    """The arguments of a call by their names, with the defaults."""
+    call = inspect.signature(function).bind(*args, **kwargs)
+    call.apply_defaults()
+    return call
 
 
 def attach_while(is_active: Callable[[], object], key: str, wrapper: str) -> None:

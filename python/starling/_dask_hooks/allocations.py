@@ -5,21 +5,13 @@ A task that lost its request would see no device. Starling fuses the other tasks
 
 from __future__ import annotations
 
-import functools
 import warnings
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from starling._core import open_clients
 from starling._core.rpc_request import RpcRequest
 from starling._dask_compat import patching
-
-
-@functools.cache
-def install() -> None:
-    """Patches Dask's optimizers."""
-    patching.attach("optimize_array", _optimize)
-    patching.attach("optimize_bag", _optimize)
 
 
 def _optimize(optimize: Callable[..., Any], /, dsk: Any, keys: Any, *args: Any, **kwargs: Any) -> Any:
@@ -57,3 +49,6 @@ def _has_requests(graph: Any) -> bool:
             stacklevel=2,
         )
     return any(worker["devices"] for worker in workers)
+
+
+WRAPPERS: Final[dict[str, patching.Wrapper]] = {"optimize_array": _optimize, "optimize_bag": _optimize}

@@ -3,6 +3,7 @@ slow."""
 
 from __future__ import annotations
 
+import functools
 import threading
 import types
 import warnings
@@ -10,8 +11,8 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
-from starling._dask_compat import import_hooks, releases
-from starling._dask_hooks import allocations, entry_points, file_locks, writer_hooks
+from starling._dask_compat import import_hooks, patching, releases
+from starling._dask_hooks import allocations, entry_points, file_locks
 from starling._dask_hooks.scheduler import _Scheduler as _Scheduler
 from starling._settings import config, nodes
 
@@ -42,10 +43,14 @@ def update_overrides(scheduler: Client | _Scheduler | None, has_clients: bool) -
         _overrides.update({} if scheduler is None else {"scheduler": scheduler})
     import_hooks.after_import("dask", _apply_overrides)
     if has_clients:
-        allocations.install()
-        entry_points.install()
-        file_locks.install()
-        writer_hooks.install()
+        _install_patches()
+
+
+@functools.cache
+def _install_patches() -> None:
+    """Wraps the functions, now or when their packages are imported."""
+    patching.modify("named_schedulers", lambda schedulers: schedulers.setdefault("starling", _Scheduler()))
+    patching.attach_all(allocations.WRAPPERS | entry_points.WRAPPERS | file_locks.WRAPPERS)
 
 
 def worker_environment(overrides: Mapping[str, Any] | None = None) -> dict[str, str]:
@@ -80,6 +85,3 @@ def _apply_overrides(_: types.ModuleType) -> None:
 
 
 config.install_defaults()
-
-TASKS_SCHEDULER: Final = _Scheduler()
-"""The scheduler inside `as_current`, and in tasks where Dask would otherwise consult the real `distributed`."""

@@ -7,22 +7,12 @@ import functools
 import operator
 import uuid
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from starling._core.client_base import ClientBase
 from starling._dask_compat import patching
 from starling._dask_hooks.scheduler import _Scheduler, client_of
 from starling.future import Future
-
-
-@functools.cache
-def install() -> None:
-    """Wraps the functions, now or when Dask is imported."""
-    patching.modify("named_schedulers", lambda schedulers: schedulers.setdefault("starling", _Scheduler()))
-    patching.attach("async_check", _allow_on_loop)
-    patching.attach("async_choice", _choose_on_loop)
-    patching.attach("delayed_futures", _keep_future)
-    patching.attach("persist", _persist_on_cluster)
 
 
 def _allow_on_loop(original: Callable[..., Any], client: Any, *args: Any, **kwargs: Any) -> Any:
@@ -64,3 +54,11 @@ def _persist_on_cluster(
         return persist(*args, traverse=traverse, scheduler=scheduler, **options)
     collections, repack = unpack_collections(*args, traverse=traverse)
     return repack(client.persist(collections, **options)) if collections else args
+
+
+WRAPPERS: Final[dict[str, patching.Wrapper]] = {
+    "async_check": _allow_on_loop,
+    "async_choice": _choose_on_loop,
+    "delayed_futures": _keep_future,
+    "persist": _persist_on_cluster,
+}

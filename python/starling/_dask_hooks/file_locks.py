@@ -7,70 +7,42 @@ functions raise an error. The wrappers have no effect with other schedulers.
 
 from __future__ import annotations
 
-import functools
-import inspect
 from collections.abc import Callable
 from typing import Any, Final
 
 from starling._core import task_context
 from starling._dask_compat import patching
 from starling._dask_compat.patches import PATCHES
+from starling._dask_compat.patching import bind_call
 from starling._dask_hooks.scheduler import computes_on_cluster
 from starling.lock import _FileLock
 
-_NETCDF_GUARDS: Final = ("dataset_guard", "data_array_guard", "data_tree_guard", "mfdataset_guard")
 _LOCK_ADVICE: Final = "pass lock=starling.Lock(), or lock=False if concurrent writes are safe"
-
-
-@functools.cache
-def install() -> None:
-    """Wraps the functions, now or when their packages are imported."""
-    patching.attach("dask_lock", _choose_dask_lock)
-    patching.attach("hdf_lock", _choose_dask_lock)
-    patching.attach("store_lock", _store_with_lock)
-    patching.attach("store_guard", _guard_store)
-    patching.attach("hdf_guard", _guard_hdf)
-    patching.attach("xarray_scheduler", _name_scheduler)
-    patching.attach("xarray_scheduler_private", _name_scheduler)
-    patching.attach("xarray_lock_maker", _choose_lock_maker)
-    for key in _NETCDF_GUARDS:
-        patching.attach(key, _guard_netcdf)
-    patching.attach("scipy_autoclose", _keep_scipy_file_open)
-    patching.attach("scipy_variable", _compute_scipy_variable)
-    patching.attach("scipy_to_netcdf", _compute_scipy_dataset)
-
-
-def _lock(path: object = None) -> Any:
-    return _FileLock.of(path)
-
-
-def _bind(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> inspect.BoundArguments:
-    call = inspect.signature(function).bind(*args, **kwargs)
-    call.apply_defaults()
-    return call
 
 
 def _choose_dask_lock(
     original: Callable[..., Any], collection: Any = None, scheduler: Any = None, *args: Any, **kwargs: Any
 ) -> Any:
-    return _lock() if computes_on_cluster(scheduler, collection) else original(collection, scheduler, *args, **kwargs)
+    return (
+        _FileLock() if computes_on_cluster(scheduler, collection) else original(collection, scheduler, *args, **kwargs)
+    )
 
 
 def _store_with_lock(store: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    call = _bind(store, args, kwargs)
+    call = bind_call(store, args, kwargs)
     if call.arguments["lock"] is True and computes_on_cluster(kwargs.get("scheduler")):
-        call.arguments["lock"] = _lock()
+        call.arguments["lock"] = _FileLock()
     return store(*call.args, **call.kwargs)
 
 
 def _guard_store(store: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    if _bind(store, args, kwargs).arguments["lock"] is True and computes_on_cluster(kwargs.get("scheduler")):
+    if bind_call(store, args, kwargs).arguments["lock"] is True and computes_on_cluster(kwargs.get("scheduler")):
         patching.refuse_without(PATCHES["store_guard"].guards, "`store` cannot lock its target", _LOCK_ADVICE)
     return store(*args, **kwargs)
 
 
 def _guard_hdf(to_hdf: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    arguments = _bind(to_hdf, args, kwargs).arguments
+    arguments = bind_call(to_hdf, args, kwargs).arguments
     if arguments["lock"] in (None, True) and computes_on_cluster(arguments["scheduler"]):
         patching.refuse_without(PATCHES["hdf_guard"].guards, "`to_hdf` cannot lock its file", _LOCK_ADVICE)
     return to_hdf(*args, **kwargs)
@@ -84,7 +56,9 @@ def _name_scheduler(original: Callable[..., Any], /, *args: Any, **kwargs: Any) 
 
 
 def _choose_lock_maker(original: Callable[..., Any], scheduler: str | None = None, *args: Any, **kwargs: Any) -> Any:
-    return _lock if scheduler == "distributed" and computes_on_cluster() else original(scheduler, *args, **kwargs)
+    return (
+        _FileLock.of if scheduler == "distributed" and computes_on_cluster() else original(scheduler, *args, **kwargs)
+    )
 
 
 def _guard_netcdf(write: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
@@ -125,8 +99,24 @@ def _compute_scipy_dataset(to_netcdf: Callable[..., Any], /, *args: Any, **kwarg
     try:
         return to_netcdf(*args, **kwargs)
     except NotImplementedError as error:
-        call = _bind(to_netcdf, args, kwargs)
+        call = bind_call(to_netcdf, args, kwargs)
         if not ("scipy backend" in str(error) and call.arguments["compute"] and computes_on_cluster()):
             raise
     call.arguments["dataset"] = call.arguments["dataset"].compute()
     return to_netcdf(*call.args, **call.kwargs)
+
+
+WRAPPERS: Final[dict[str, patching.Wrapper]] = {
+    "dask_lock": _choose_dask_lock,
+    "hdf_lock": _choose_dask_lock,
+    "store_lock": _store_with_lock,
+    "store_guard": _guard_store,
+    "hdf_guard": _guard_hdf,
+    "xarray_scheduler": _name_scheduler,
+    "xarray_scheduler_private": _name_scheduler,
+    "xarray_lock_maker": _choose_lock_maker,
+    **dict.fromkeys(("dataset_guard", "data_array_guard", "data_tree_guard", "mfdataset_guard"), _guard_netcdf),
+    "scipy_autoclose": _keep_scipy_file_open,
+    "scipy_variable": _compute_scipy_variable,
+    "scipy_to_netcdf": _compute_scipy_dataset,
+}

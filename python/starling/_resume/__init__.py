@@ -1,4 +1,4 @@
 """Resuming a job from a journal. `docs/internals/resume.md` describes the design.
 
-Nothing here is imported unless a program asks for a journal.
+Apart from `hooks.py`, nothing here is imported unless a program asks for a journal.
 """

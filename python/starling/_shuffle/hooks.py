@@ -34,15 +34,13 @@ _selector: Final[contextvars.ContextVar[GroupSelector | None]] = contextvars.Con
 """Set while xarray selects the next group of a `groupby`."""
 _has_one_stage: Final = contextvars.ContextVar("has_one_stage", default=False)
 """True while Dask rechunks without its threshold."""
-
-
-class _NeedsStagesError(Exception):
-    """A rechunk cannot use an exchange, and may have too many pieces for one stage of Dask's tasks."""
+_has_clients = False
 
 
 def update(scheduler: object, has_clients: bool) -> None:
     """Listens to the open clients."""
-    p2p.set_enabled(has_clients)
+    global _has_clients
+    _has_clients = has_clients
     if has_clients:
         _install()
 
@@ -50,24 +48,14 @@ def update(scheduler: object, has_clients: bool) -> None:
 @functools.cache
 def _install() -> None:
     """Wraps the functions, now or when their packages are imported."""
-    p2p.install()
+    patching.attach_all(p2p.WRAPPERS | _WRAPPERS, lambda: _has_clients)
     import_hooks.after_import("dask.dataframe", _attach_to_frames)
-    patching.attach("rechunk", _rechunk_in_one_stage)
-    patching.attach("rechunk_stage", _rechunk_stage)
-    patching.attach("array_getitem", _index_array)
-    patching.attach("array_shuffle", _shuffle_array)
-    patching.attach("shuffle_tasks", _shuffle_tasks)
-    patching.attach("xarray_groups", _iterate_groups)
-    patching.attach("xarray_variable_groups", _iterate_groups)
-    patching.attach("bag_groupby", _group_bag_without_disk)
-    patching.attach("bag_groupby_tasks", _group_bag_in_one_stage)
-    patching.attach("bag_lazify", _keep_exchanges)
 
 
 @functools.cache
 def _attach_to_frames(_: object) -> None:
     for key, wrapper in () if releases.why_unsupported() else _FRAME_PATCHES.items():
-        patching.attach_while(p2p.is_enabled, key, f"_shuffle.frames.{wrapper}")
+        patching.attach_while(lambda: _has_clients, key, f"_shuffle.frames.{wrapper}")
 
 
 @contextlib.contextmanager
@@ -80,32 +68,33 @@ def _set(variable: contextvars.ContextVar[_T], value: _T) -> Iterator[None]:
 
 
 def _rechunk_in_one_stage(rechunk: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    if not p2p.is_enabled():
-        return rechunk(*args, **kwargs)
+    from starling._shuffle.arrays.rechunk import UnevenChunksError
+
     call = inspect.signature(rechunk).bind(*args, **kwargs)
     if p2p.is_chosen("p2p", call.arguments.get("method"), p2p.RECHUNK_METHOD):
         call.arguments["method"] = "tasks"
     if not patching.find_problem("rechunk_stage"):
         # Dask adds stages to limit the number of tasks for pieces. An exchange has no such tasks.
         unlimited = call.arguments | {"threshold": math.inf}
-        with _set(_has_one_stage, True), contextlib.suppress(_NeedsStagesError):
+        with _set(_has_one_stage, True), contextlib.suppress(UnevenChunksError):
             return rechunk(**unlimited)
     return rechunk(*call.args, **call.kwargs)
 
 
 def _rechunk_stage(by_dask: Callable[..., Any], array: Any, chunks: Any) -> Any:
-    if not p2p.is_enabled():
-        return by_dask(array, chunks)
-    from starling._shuffle.arrays.rechunk import rechunk
+    from starling._shuffle.arrays.rechunk import UnevenChunksError, rechunk
 
-    if (result := rechunk(array, chunks)) is NotImplemented and _has_one_stage.get():
-        raise _NeedsStagesError
-    return by_dask(array, chunks) if result is None or result is NotImplemented else result
+    try:
+        if (result := rechunk(array, chunks)) is not None:
+            return result
+    except UnevenChunksError:
+        # One stage of Dask's own tasks may have too many pieces, so `_rechunk_in_one_stage` tries again with stages.
+        if _has_one_stage.get():
+            raise
+    return by_dask(array, chunks)
 
 
 def _index_array(getitem: Callable[..., Any], array: Any, index: Any) -> Any:
-    if not p2p.is_enabled():
-        return getitem(array, index)
     if (selector := _selector.get()) is not None:
         with _set(_selector, None):
             if (group := selector.select(array, index)) is not None:
@@ -117,7 +106,7 @@ def _index_array(getitem: Callable[..., Any], array: Any, index: Any) -> Any:
 
 
 def _shuffle_array(shuffle: Callable[..., Any], /, x: Any, *args: Any, **kwargs: Any) -> Any:
-    with _set(_indexed, x if p2p.is_enabled() else None):
+    with _set(_indexed, x):
         return shuffle(x, *args, **kwargs)
 
 
@@ -135,14 +124,9 @@ def _shuffle_tasks(
 
 
 def _iterate_groups(iterate: Callable[..., Iterator[Any]], groupby: Any) -> Iterator[Any]:
-    groups = iterate(groupby)
-    return _share_exchanges(groups, groupby) if p2p.is_enabled() else groups
-
-
-def _share_exchanges(groups: Iterator[Any], groupby: Any) -> Iterator[Any]:
     from starling._shuffle.arrays.groups import GroupSelector
 
-    selector = GroupSelector(groupby)
+    groups, selector = iterate(groupby), GroupSelector(groupby)
     while True:
         with _set(_selector, selector):
             group = next(groups, None)
@@ -154,27 +138,34 @@ def _share_exchanges(groups: Iterator[Any], groupby: Any) -> Iterator[Any]:
 def _group_bag_without_disk(
     by_disk: Callable[..., Any], bag: Any, grouper: Any, npartitions: int | None = None, *args: Any, **kwargs: Any
 ) -> Any:
-    if not p2p.is_enabled():
-        return by_disk(bag, grouper, npartitions, *args, **kwargs)
     from starling._shuffle import bags
 
     return bags.group_like_disk(bag, grouper, npartitions)
 
 
 def _group_bag_in_one_stage(by_dask: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    if not p2p.is_enabled():
-        return by_dask(*args, **kwargs)
     from starling._shuffle import bags
 
-    call = inspect.signature(by_dask).bind(*args, **kwargs)
-    call.apply_defaults()
-    return bags.group_like_tasks(*call.args[:4])
+    return bags.group_like_tasks(*patching.bind_call(by_dask, args, kwargs).args[:4])
 
 
 def _keep_exchanges(lazify: Callable[..., Any], graph: Any) -> Any:
     """Dask rebuilds each task as an ordinary one, which a second optimization would fuse."""
-    if not p2p.is_enabled():
-        return lazify(graph)
     from starling._dask_compat.exchange import bundle_of, writes_of
 
     return lazify(graph) | {key: node for key, node in graph.items() if bundle_of(node) or writes_of(node)}
+
+
+_WRAPPERS: Final[dict[str, patching.Wrapper]] = {
+    "rechunk": _rechunk_in_one_stage,
+    "rechunk_stage": _rechunk_stage,
+    "array_getitem": _index_array,
+    "array_shuffle": _shuffle_array,
+    "shuffle_tasks": _shuffle_tasks,
+    "xarray_groups": _iterate_groups,
+    "xarray_variable_groups": _iterate_groups,
+    "bag_groupby": _group_bag_without_disk,
+    "bag_groupby_tasks": _group_bag_in_one_stage,
+    "bag_lazify": _keep_exchanges,
+}
+"""The wrapper of each patch of arrays, bags and xarray."""

@@ -28,19 +28,6 @@ _DISK_SHUFFLES: Final = {
 }
 """By the key prefix of a disk shuffle: the patch that replaces it, and the subject and advice for the warning."""
 
-_is_enabled = False
-
-
-def set_enabled(enabled: bool) -> None:
-    """Turns the replacement on or off."""
-    global _is_enabled
-    _is_enabled = enabled
-
-
-def is_enabled() -> bool:
-    """True while a client is open."""
-    return _is_enabled
-
 
 def check_disk_shuffles(graph: TaskGraph, target: Target) -> None:
     """Checks for a `disk` shuffle, which is unsafe if workers have different disks. Raises an error if the patch that
@@ -60,17 +47,11 @@ def check_disk_shuffles(graph: TaskGraph, target: Target) -> None:
         )
 
 
-def install() -> None:
-    patching.attach("lower_shuffle", _lower_shuffle)
-    patching.attach("lower_merge", functools.partial(_lower_by_tasks, "shuffle_method"))
-    patching.attach("frame_shuffle", functools.partial(_call_with_tasks, "shuffle_method", SHUFFLE_METHOD))
-
-
 def is_chosen(name: str, method: object, setting: str) -> bool:
-    """True if a client is open, and the argument `method`, or else the setting, names this method."""
+    """True if the argument `method`, or else the setting, names this method."""
     import dask.config
 
-    return _is_enabled and bool((method or dask.config.get(setting, None)) == name)
+    return bool((method or dask.config.get(setting, None)) == name)
 
 
 def _lower_shuffle(lower: Callable[..., Any], shuffle: Any, *args: Any, **kwargs: Any) -> Any:
@@ -86,8 +67,15 @@ def _lower_by_tasks(parameter: str, lower: Callable[..., Any], expression: Any, 
     return lower(expression, *args, **kwargs)
 
 
-def _call_with_tasks(parameter: str, setting: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    call = inspect.signature(function).bind(*args, **kwargs)
-    if is_chosen("p2p", call.arguments.get(parameter), setting):
-        call.arguments[parameter] = "tasks"
-    return function(*call.args, **call.kwargs)
+def _shuffle_by_tasks(shuffle: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    call = inspect.signature(shuffle).bind(*args, **kwargs)
+    if is_chosen("p2p", call.arguments.get("shuffle_method"), SHUFFLE_METHOD):
+        call.arguments["shuffle_method"] = "tasks"
+    return shuffle(*call.args, **call.kwargs)
+
+
+WRAPPERS: Final[dict[str, patching.Wrapper]] = {
+    "lower_shuffle": _lower_shuffle,
+    "lower_merge": functools.partial(_lower_by_tasks, "shuffle_method"),
+    "frame_shuffle": _shuffle_by_tasks,
+}

@@ -40,8 +40,12 @@ class _Plan(NamedTuple):
     reads: list[tuple[tuple[int, ...], tuple[int, ...]]]
 
 
+class UnevenChunksError(Exception):
+    """An exchange would have far more parts than the rechunk has pieces."""
+
+
 def rechunk(array: Any, chunks: Any) -> Any:
-    """The rechunked array. None if Dask needs only few tasks, and NotImplemented if the chunks are too uneven."""
+    """The rechunked array, or None if Dask needs only few tasks. May raise `UnevenChunksError`."""
     if array.size == 0:
         return None
     overlaps = old_to_new(array.chunks, chunks)
@@ -53,7 +57,7 @@ def rechunk(array: Any, chunks: Any) -> Any:
     plans = [_plan_axis(it, chunks[axis], bundler.bundle(axis, _find_runs(it))) for axis, it in enumerate(overlaps)]
     bundle_task_count = math.prod(sum(group.width for group in plan.axis.groups) for plan in plans)
     if bundle_task_count > BUNDLE_TASKS_PER_PIECE_MAX * piece_count:
-        return NotImplemented
+        raise UnevenChunksError
 
     def write_call(source: Index) -> tuple[Any, ...]:
         return write_block, tuple(plan.writes[position] for plan, position in zip(plans, source, strict=True))

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import functools
 import importlib
-import inspect
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -26,11 +25,16 @@ _WRAPPERS: Final = {
 """Each patch, with its wrapper in `_resume/dask_io/`."""
 
 
+def update(scheduler: object, has_clients: bool) -> None:
+    """Listens to the open clients."""
+    if has_clients:
+        _install()
+
+
 @functools.cache
-def install() -> None:
+def _install() -> None:
     """Wraps the functions, now or when their packages are imported."""
-    for key, wrapper in _WRAPPERS.items():
-        patching.attach(key, functools.partial(_write, wrapper))
+    patching.attach_all({key: functools.partial(_write, wrapper) for key, wrapper in _WRAPPERS.items()})
     partitioned_writes.install()
 
 
@@ -39,8 +43,6 @@ def _write(wrapper: str, write: Callable[..., Any], /, *args: Any, **kwargs: Any
         return write(*args, **kwargs)
     from starling._resume.dask_io.run import Run
 
-    call = inspect.signature(write).bind(*args, **kwargs)
-    call.apply_defaults()
     module, name = wrapper.split(".")
     function = getattr(importlib.import_module(f"starling._resume.dask_io.{module}"), name)
-    return Run(job, client._fingerprint_collections).call(function, write, call)
+    return Run(job, client._fingerprint_collections).call(function, write, patching.bind_call(write, args, kwargs))
