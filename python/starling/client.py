@@ -10,7 +10,7 @@ import uuid
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import TracebackType
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, cast
 
 from starling._client import settings as client_settings
 from starling._client.everywhere import _with_worker as _with_worker
@@ -29,6 +29,9 @@ from starling._client.scheduler_proxy import SchedulerProxy
 from starling._client.user_code import CodeOptions
 from starling._clusters.deploy import connecting
 from starling._clusters.deploy.companion import Companion, startup_hooks
+from starling._clusters.takeover.connection import Takeover
+from starling._clusters.takeover.dask_cluster import take_over
+from starling._clusters.takeover.target import Target
 from starling._core import addresses, event_loop, open_clients, task_context, thread_context
 from starling._core.assignable import assignable_property
 from starling._core.durations import seconds
@@ -41,8 +44,8 @@ from starling._diagnostics.events import Subscriptions
 from starling._distributed.refused import no_attribute
 from starling._frames import hooks as frame_hooks
 from starling._protocol.call_format import StandIn
-from starling._server import running_nodes
 from starling._resume import hooks as resume_hooks
+from starling._server import running_nodes
 from starling._settings.config import user_settings
 from starling._shuffle import hooks as shuffle_hooks
 from starling._sql.parameters import Parameters
@@ -83,7 +86,8 @@ class Client(
     address
         The address of any node, such as `"10.12.0.10:8786"`, or a :class:`Cluster`. Inside a task, an address of the
         task's own cluster needs no secret, because the client uses the worker's connection. A ticket from
-        `starling ticket` replaces both address and secret. A viewer ticket allows only read-only calls.
+        `starling ticket` replaces both address and secret. A viewer ticket allows only read-only calls. Given a
+        cluster or client of Dask, such as dask-gateway's, Starling runs inside that cluster.
     timeout
         The connection timeout, in seconds or as a string like `"10s"`. Dask's setting
         `distributed.comm.timeouts.connect` replaces the default.
@@ -144,7 +148,7 @@ class Client(
 
     def __init__(
         self,
-        address: str | Cluster | None = None,
+        address: str | Cluster | Any = None,
         loop: object = None,
         timeout: float | str | None = client_settings.DEFAULT_TIMEOUT,
         set_as_default: bool = True,
@@ -163,8 +167,10 @@ class Client(
         **options: Any,
     ) -> None:
         self.cluster: Cluster | None = None
-        self._owned: Companion | Cluster | None = None
-        if not isinstance(address, (Cluster, type)):
+        self._owned: Companion | Cluster | Takeover | None = None
+        if target := Target.of(address, options.get("security")):
+            address, options["security"] = target.address, None
+        elif not isinstance(address, (Cluster, type)):
             # Runners and other libraries' cluster managers have this attribute.
             address = getattr(address, "scheduler_address", address)
         if address is not None and not isinstance(address, (str, Cluster)):
@@ -189,6 +195,9 @@ class Client(
         if isinstance(address, Cluster):
             self.cluster = address
             self._session = address._companion.session
+        elif target and (taken := take_over(target, name, seconds(timeout), bool(secret_file or insecure))):
+            self.cluster, self._owned = cast(Cluster, taken), taken._takeover
+            self._session = self._owned.session
         elif address is None and scheduler_file is None:
             if resume is not None and options.get("processes", True):
                 options["env"] = {**(options.get("env") or {}), task_context.OBSERVE_VARIABLE: "1"}

@@ -463,6 +463,12 @@ PATCHES: Final[dict[str, Patch]] = {
         "its caller's bytecode to choose the exception",
         applied_by="_distributed",
     ),
+    "platform_imports": Patch(
+        "builtins:__import__",
+        "gives the real `distributed` only to packages such as `dask_gateway`, once one is imported after "
+        "`as_distributed()`; their `get_client` returns Starling's",
+        applied_by="_distributed",
+    ),
     "mpi_close_signal": Patch(
         "sys:modules", "has a `send_close_signal` in `dask_mpi` that repeats its request", applied_by="_distributed"
     ),

@@ -57,9 +57,10 @@ def workers_request(session: Session, count: int, timeout: object) -> RpcRequest
     return (WorkersWait if timeout is None else RpcRequest)(session, "wait_for_workers", {"count": count})
 
 
-def watch(session: Session, cluster: Cluster | None = None) -> None:
-    """Starts warning about stalls until the session closes. `cluster` is the cluster manager, if there is one."""
-    _Watcher(session, cluster, _warn).start()
+def watch(session: Session, cluster: Cluster | None = None, advice: str = "") -> None:
+    """Starts warning about stalls until the session closes. `cluster` is the cluster manager, if there is one. Without
+    one, `advice` may say how to get workers."""
+    _Watcher(session, cluster, _warn, advice).start()
 
 
 def watch_for_tasks(session: Session) -> None:
@@ -96,8 +97,10 @@ class _Stall(NamedTuple):
 
 
 class _Watcher:
-    def __init__(self, session: Session, cluster: Cluster | None, warn: Callable[[str], None]) -> None:
-        self._session, self._cluster, self._warn = session, cluster, warn
+    def __init__(
+        self, session: Session, cluster: Cluster | None, warn: Callable[[str], None], advice: str = ""
+    ) -> None:
+        self._session, self._cluster, self._warn, self._given_advice = session, cluster, warn, advice
         self._since: dict[str, float] = {}
         """When each cause found by the last poll was first seen."""
         self._warned: set[str] = set()
@@ -189,7 +192,7 @@ class _Watcher:
 
     def _advice(self) -> str:
         if self._cluster is None:
-            return "start workers with `starling --join ADDRESS`"
+            return self._given_advice or "start workers with `starling --join ADDRESS`"
         return "the cluster is not starting any; call its scale or adapt"
 
     def _workers_delay(self) -> float:

@@ -17,6 +17,7 @@ from typing import Any, Final, NoReturn
 from starling._dask_compat import import_hooks
 from starling._distributed.module_names import SubmoduleFinder, claim_modules
 from starling._distributed.names import NAMES
+from starling._distributed.platforms import PlatformFinder, shim
 from starling._distributed.refused import REFUSED, advice_for
 from starling._distributed.stubs import stops_a_library, stub
 from starling._protocol.call_format import StandIn
@@ -28,7 +29,8 @@ _PACKAGES: Final = {name.partition(".")[0] for name in NAMES}
 def as_distributed() -> None:
     """Makes `import distributed` and `dask.distributed` resolve to Starling, so that libraries use its client.
 
-    This also applies inside the tasks that this program submits afterwards.
+    This also applies inside the tasks that this program submits afterwards. The packages that start Dask
+    clusters, such as `dask_gateway`, still get the real one, and Starling runs inside their clusters.
 
     Raises
     ------
@@ -42,7 +44,7 @@ def as_distributed() -> None:
     >>> dask.distributed.Client is Client
     True
     """
-    present = sys.modules.get("distributed")
+    present = shim.get("distributed") or sys.modules.get("distributed")
     if present is not None and not getattr(present, "__starling__", False):
         raise ImportError(
             "distributed is imported already: call starling.as_distributed() before that, "
@@ -53,6 +55,7 @@ def as_distributed() -> None:
     if present is None:
         _install()
         jobqueue.install_defaults()
+        sys.meta_path.insert(0, PlatformFinder)
         import_hooks.after_import("dask_mpi", _replace_close_signal)
 
 

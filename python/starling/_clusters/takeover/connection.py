@@ -1,0 +1,207 @@
+"""A client's part in a takeover: its bridge, and its companion, which joins the cluster through the bridge."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import pickle
+import shutil
+import socket
+import subprocess
+import sys
+import threading
+import time
+import uuid
+import warnings
+from typing import Any, Final
+
+from starling import errors
+from starling._clusters.deploy.companion import Companion, find_binary
+from starling._clusters.takeover.target import Settings, Target
+from starling._core.session import Session
+from starling._diagnostics import stalls, versions
+
+LEASE_SECONDS = 60.0
+"""How long a takeover waits for a client that has vanished. A companion waits as long for its scheduler."""
+_CONNECT_SECONDS_MAX: Final = 30.0
+_EXIT_SECONDS: Final = 40.0
+_RESTART_SECONDS: Final = 0.5
+_WARNED_MAX: Final = 100
+_BOOTSTRAP: Final = """
+import sys
+sys.path[:] = filter(None, sys.path)
+import pickle
+sys.path[:] = pickle.load(sys.stdin.buffer)
+settings = pickle.load(sys.stdin.buffer)
+from starling._clusters.takeover import bridge
+bridge.main(settings)
+"""
+
+
+class NotDaskError(errors.ClusterLost):
+    """No scheduler of Dask answers at the target's address."""
+
+
+class Takeover:
+    """Begins a takeover, or joins the one that runs, and returns once the present workers have their nodes.
+
+    `timeout` bounds each step without progress, and not the transfer of the program.
+    """
+
+    def __init__(self, target: Target, name: str | None, timeout: float | None) -> None:
+        self.target = target
+        self.companion: Companion | None = None
+        self._status: dict[str, Any] = {}
+        self._changed = threading.Condition()
+        self._is_closed = False
+        self._warned: set[str] = set()
+        # This process owns the listeners, so that a new bridge has the same ports.
+        self._listeners = {service: socket.create_server(("127.0.0.1", 0)) for service in ("scheduler", "dashboard")}
+        program = find_binary()
+        self._settings = Settings(
+            id=uuid.uuid4().hex,
+            timeout=min(timeout or _CONNECT_SECONDS_MAX, _CONNECT_SECONDS_MAX),
+            lease=LEASE_SECONDS,
+            version=sys.modules["starling"].__version__,
+            program=os.path.realpath(shutil.which(program) or program),
+            listeners={service: listener.fileno() for service, listener in self._listeners.items()},
+            secret=None,
+            **target.connection_settings(),
+        )
+        self._start_bridge()
+        threading.Thread(target=self._follow_bridges, name="starling-takeover", daemon=True).start()
+        try:
+            self._connect(name, timeout)
+        except BaseException:
+            self.close()
+            raise
+
+    @property
+    def session(self) -> Session:
+        assert self.companion is not None
+        return self.companion.session
+
+    def port_of(self, service: str) -> int:
+        """The local port of the takeover's `scheduler` or `dashboard`."""
+        return int(self._listeners[service].getsockname()[1])
+
+    def _connect(self, name: str | None, timeout: float | None) -> None:
+        # The bridge reports by itself if nobody answers.
+        self._wait_for("secret", lambda: "secret" in self._status, None)
+        if not self._wait_for("chunks", lambda: self._status["is_ready"], timeout):
+            raise TimeoutError(
+                f"Starling's scheduler has not started in the Dask cluster after {timeout} s: see the log of Dask's"
+            )
+        options = [f"--join=127.0.0.1:{self.port_of('scheduler')}", f"--config={os.devnull}"]
+        options += [f"--name={name}"] if name else []
+        companion = Companion(options, timeout, {"STARLING_SECRET": self._status["secret"]})
+        try:
+            self._wait_for("chunks", lambda: not self._status["pending"], timeout)
+            if (problems := self._status["problems"]) and not self._status["joined"] and not self._status["pending"]:
+                raise errors.StarlingError(f"no worker of the Dask cluster runs Starling: its node {problems[0]}")
+        finally:
+            self.companion = companion
+        self._warn_of_problems()
+        watch = threading.Thread(target=versions.watch, args=(companion.session,), name="starling-versions")
+        watch.daemon = True
+        watch.start()
+        stalls.watch(
+            companion.session, advice="call `scale` or `adapt` of the Dask cluster, unless it is starting some"
+        )
+
+    def _wait_for(self, progress: str, condition: Any, timeout: float | None) -> bool:
+        """Waits for a condition on the status. False if it does not hold after `timeout` without progress."""
+        with self._changed:
+            while True:
+                if reason := self._status.get("no_dask"):
+                    raise NotDaskError(f"no scheduler of Dask answers at {self.target.address}: {reason}")
+                if failure := self._status.get("failure"):
+                    raise errors.StarlingError(failure)
+                if condition():
+                    return True
+                before = self._status.get(progress)
+                if not self._changed.wait_for(
+                    lambda: self._has_failed() or condition() or self._status.get(progress) != before,  # noqa: B023
+                    timeout,
+                ):
+                    return False
+
+    def _has_failed(self) -> bool:
+        return bool(self._status.get("no_dask") or self._status.get("failure"))
+
+    def _start_bridge(self) -> None:
+        self._socket, other_end = socket.socketpair()
+        self._socket.setblocking(True)
+        other_end.setblocking(True)
+        with other_end:
+            # A new session shields it from Ctrl-C in the terminal.
+            self._process = subprocess.Popen(
+                [sys.executable, "-c", _BOOTSTRAP, "starling-bridge"],
+                stdin=other_end.fileno(),
+                pass_fds=list(self._settings.listeners.values()),
+                start_new_session=True,
+            )
+        path = [os.path.abspath(entry) for entry in sys.path if isinstance(entry, str)]
+        path.append(os.path.dirname(sys.modules["starling"].__path__[0]))
+        with contextlib.suppress(OSError):
+            self._socket.sendall(pickle.dumps(path) + pickle.dumps(self._settings))
+
+    def _follow_bridges(self) -> None:
+        """Reads the status, and replaces a bridge that was killed."""
+        while True:
+            with contextlib.suppress(OSError, ValueError), self._socket.makefile() as lines:
+                for line in lines:
+                    self._update(json.loads(line))
+            code = self._process.wait()
+            if self._is_closed or self._has_failed():
+                return
+            if code >= 0 or "secret" not in self._status:
+                return self._update({"failure": f"the connection to Dask's scheduler has ended with exit code {code}"})
+            time.sleep(_RESTART_SECONDS)
+            with self._changed:
+                if self._is_closed:
+                    return
+                self._socket.close()
+                self._settings = self._settings._replace(secret=self._status["secret"])
+                self._start_bridge()
+
+    def _update(self, status: dict[str, Any]) -> None:
+        with self._changed:
+            self._status = self._status | status
+            self._changed.notify_all()
+        if self.companion is not None:
+            if failure := status.get("failure"):
+                self.companion.session.lose(failure)
+            else:
+                self._warn_of_problems()
+
+    def _warn_of_problems(self) -> None:
+        for problem in self._status["problems"]:
+            if problem not in self._warned and len(self._warned) < _WARNED_MAX:
+                self._warned.add(problem)
+                message = f"a worker of the Dask cluster does not run Starling: its node {problem}"
+                try:
+                    warnings.warn(message, stacklevel=1)
+                except UserWarning:
+                    print(message, file=sys.stderr)
+
+    def close(self) -> None:
+        """Leaves the takeover. After the last client, it returns when the Dask cluster is as it was."""
+        with self._changed:
+            was_closed, self._is_closed = self._is_closed, True
+        if was_closed:
+            return
+        try:
+            if self.companion is not None:
+                self.companion.close()
+        finally:
+            with contextlib.suppress(OSError):
+                self._socket.sendall(b"leave\n" if "secret" in self._status else b"")
+                self._socket.shutdown(socket.SHUT_WR)
+            try:
+                self._process.wait(_EXIT_SECONDS)
+            except subprocess.TimeoutExpired:
+                self._process.kill()
+            for each in (self._socket, *self._listeners.values()):
+                each.close()

@@ -1,0 +1,73 @@
+"""`Client.cluster` of a client that has taken over a Dask cluster."""
+
+from __future__ import annotations
+
+import urllib.parse
+from typing import Any
+
+from starling._clusters.takeover.connection import NotDaskError, Takeover
+from starling._clusters.takeover.target import Target
+from starling._diagnostics import dashboard
+
+
+def take_over(target: Target, name: str | None, timeout: float | None, names_secret: bool) -> DaskCluster | None:
+    """Takes the target over if Dask's scheduler answers there. `None` if the address may be Starling's instead."""
+    if names_secret:
+        if target.may_be_starling:
+            return None
+        raise ValueError("a Dask cluster gets a new secret: leave out secret_file and insecure")
+    try:
+        return DaskCluster(Takeover(target, name, timeout))
+    except NotDaskError:
+        if target.may_be_starling:
+            return None
+        raise
+
+
+class DaskCluster:
+    """Stands for the platform's cluster manager, and has its attributes, such as `scale` and `adapt`."""
+
+    # What a client reads of Starling's own clusters.
+    _runs_in_threads = False
+    _started = None
+
+    def __init__(self, takeover: Takeover) -> None:
+        self._takeover, self._manager = takeover, takeover.target.cluster
+
+    def _import_script(self) -> None:
+        """The workers are on other machines, and do not import the script."""
+
+    def _directory_of(self, worker_id: str) -> None:
+        return None
+
+    @property
+    def dashboard_link(self) -> str | None:
+        """The link to Starling's dashboard: below the platform's link to Dask's, or else through the bridge."""
+        session = self._takeover.session
+        if session.is_over:
+            return None
+        fragment = f"token={session.rpc('dashboard')['token']}"
+        link = urllib.parse.urlsplit(getattr(self._manager, "dashboard_link", None) or "")
+        if link.path.endswith("/status"):
+            return link._replace(path=f"{link.path.removesuffix('status')}starling/", fragment=fragment).geturl()
+        return f"{dashboard.format_link('127.0.0.1', self._takeover.port_of('dashboard'))}#{fragment}"
+
+    def close(self, *args: Any, **options: Any) -> Any:
+        """Closes the Dask cluster."""
+        if self._manager is not None:
+            return self._manager.close(*args, **options)
+        return self._takeover.target.dask_client.shutdown()
+
+    def __getattr__(self, name: str) -> Any:
+        if name == "_manager" or self._manager is None:
+            raise AttributeError(f"{name!r} needs a cluster manager, and Dask's client has none")
+        return getattr(self._manager, name)
+
+    def __eq__(self, other: object) -> bool:
+        return other is self or (other is not None and other is self._manager)
+
+    def __hash__(self) -> int:
+        return hash(self._manager)
+
+    def __repr__(self) -> str:
+        return f"<Starling in {self._takeover.target.address if self._manager is None else repr(self._manager)}>"
