@@ -150,9 +150,9 @@ def test_a_filter_with_nanoseconds_is_that_of_pyarrow(tmp_path):
     assert dd.read_parquet(tmp_path / "t.parquet", filters=filters).n.count().compute() == expected
 
 
-@pytest.mark.parametrize("cacheable_age_ns", [0, footers._CACHEABLE_AGE_NS])
+@pytest.mark.parametrize("cacheable_age_ns", [0, footers.CACHEABLE_AGE_NS])
 def test_a_replaced_file_of_the_same_size_and_time_gets_a_new_footer(tmp_path, monkeypatch, cacheable_age_ns):
-    monkeypatch.setattr(footers, "_CACHEABLE_AGE_NS", cacheable_age_ns)
+    monkeypatch.setattr(footers, "CACHEABLE_AGE_NS", cacheable_age_ns)
     path, counts, sizes = tmp_path / "t.parquet", [], set()
     for first in (1, NAT):
         write_times(path, [first, 2, 3], compression="none")

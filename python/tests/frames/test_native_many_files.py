@@ -56,7 +56,7 @@ def test_workers_read_the_footers(tmp_path, monkeypatch):
 
 
 def test_a_file_that_changes_gets_a_new_footer(tmp_path, monkeypatch):
-    monkeypatch.setattr("starling._frames.tasks.footers._CACHEABLE_AGE_NS", 0)
+    monkeypatch.setattr("starling._frames.tasks.footers.CACHEABLE_AGE_NS", 0)
     for number in range(300):
         pq.write_table(pa.table({"n": [1, 2]}), tmp_path / f"part.{number}.parquet")
     sums = [dd.read_parquet(tmp_path).n.sum().compute() for _ in range(2)]

@@ -14,14 +14,12 @@ from typing import Any, Final, TypeAlias
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from starling._dask_compat.parquet_tokens import CACHEABLE_AGE_NS
 from starling._frames.tasks.file_inspection import FileInspector, split_files
 from starling._protocol.portable_functions import PortableFunction
 
 NAT: Final = -(2**63)
 
-_CACHEABLE_AGE_NS: Final = 3 * 10**9
-"""The age from which a footer is cached. File systems round times by up to 2 s, so a newer file may change
-unnoticed."""
 _CACHE_LENGTH_MAX: Final = 1024
 _MASKED: Final = ("Int", "UInt", "Float", "boolean")
 
@@ -59,7 +57,7 @@ def read_footers(inspector: FileInspector, paths: Sequence[str]) -> Footers:
     keys = [hashlib.blake2b(b"\0".join(map(os.fsencode, chunk))).digest() for chunk in chunks]
     with _cache_lock:
         cached: list[tuple[bytes | None, Any]] = [_cache.get(key, (None, None)) for key in keys]
-    calls = [(chunk, version, _CACHEABLE_AGE_NS) for chunk, (version, _) in zip(chunks, cached, strict=True)]
+    calls = [(chunk, version, CACHEABLE_AGE_NS) for chunk, (version, _) in zip(chunks, cached, strict=True)]
     results = inspector.inspect(("footers", *keys), _summarize_if_changed, calls)
     footers, first = Footers(), 0
     for index, (chunk, key) in enumerate(zip(chunks, keys, strict=True)):
