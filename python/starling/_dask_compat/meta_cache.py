@@ -7,6 +7,7 @@ although the columns of its inputs mostly stay the same.
 from __future__ import annotations
 
 import operator
+from collections import defaultdict
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -14,12 +15,13 @@ import numpy as np
 import pandas as pd
 from dask.typing import no_default
 
-from starling._dask_compat.expressions import PACKAGE, FrameExpr
+from starling._dask_compat.expressions import PACKAGE, FrameExpr, GroupByBase
 
 _GROUPINGS: Final = ("Sum", "Mean", "Min", "Max", "Count", "Size", "NUnique", "Var", "Std", "First", "Last")
+_AGG: Final = "DecomposableGroupbyAggregation"
 _CLASSES: Final = {
     *((f"{PACKAGE}._expr", name) for name in ("Projection", "Filter", "Assign", "ResetIndex", "RenameFrame")),
-    *((f"{PACKAGE}._groupby", name) for name in (*_GROUPINGS, "DecomposableGroupbyAggregation")),
+    *((f"{PACKAGE}._groupby", name) for name in (*_GROUPINGS, _AGG)),
     (f"{PACKAGE}._merge", "Merge"),
 }
 """Their `meta` depends only on their arguments, and on the `meta` of their inputs."""
@@ -38,21 +40,34 @@ class MetaCache:
         self._schemas: dict[int, tuple[Any, object]] = {}
         """By the id of a `meta`, which the entry keeps alive."""
 
+    def remember(self, expr: Any) -> None:
+        """Shares the `meta` of a grouping that the program has built. No other step takes as long to find it."""
+        if isinstance(expr, GroupByBase) and "_meta" in vars(expr):
+            step = expr._lower() if type(expr).__name__ == "GroupbyAggregation" else expr
+            self.meta_of(lambda _: expr._meta, step)
+
     def meta_of(self, by_dask: Callable[[Any], Any], expr: Any) -> Any:
-        if (type(expr).__module__, type(expr).__name__) not in _CLASSES:
-            return by_dask(expr)
-        # The optimizer replaces `split_out` with a function.
-        skipped = expr._parameters.index("split_out") if "split_out" in expr._parameters else None
-        try:
-            key = type(expr), *(self._key_of(item) for i, item in enumerate(expr.operands) if i != skipped)
-        except _NoKey:
-            key = None
-        if key is None:
+        if (key := self._key_of_step(expr)) is None:
             return by_dask(expr)
         if key not in self._metas:
             positions = _selected_positions(expr)
             self._metas[key] = by_dask(expr) if positions is None else expr.frame._meta.take(positions, axis=1)
         return self._metas[key]
+
+    def _key_of_step(self, expr: Any) -> object:
+        if (type(expr).__module__, type(expr).__name__) not in _CLASSES:
+            return None
+        # The optimizer replaces `split_out` with a function.
+        skipped = expr._parameters.index("split_out") if "split_out" in expr._parameters else None
+        try:
+            keys = [self._key_of(item) for i, item in enumerate(expr.operands) if i != skipped]
+            if type(expr).__name__ == _AGG and isinstance(expr.arg, dict) and expr.frame.ndim == 2:
+                # The optimizer removes the other columns, in several passes.
+                used, meta = {*expr.arg, *expr.by}, expr.frame._meta
+                keys[0] = _schema_of(meta.take([i for i, it in enumerate(meta.columns.tolist()) if it in used], axis=1))
+        except _NoKey:
+            return None
+        return type(expr), *keys
 
     def _key_of(self, operand: Any) -> object:
         if not isinstance(operand, FrameExpr):
@@ -82,8 +97,8 @@ def _key_of_value(value: Any) -> object:
         return value
     if kind in _SCALARS:
         return kind, repr(value)
-    if kind in (list, tuple, dict):
-        return kind, *map(_key_of_value, value.items() if kind is dict else value)
+    if kind in (list, tuple, dict, defaultdict):
+        return kind, *map(_key_of_value, value.items() if isinstance(value, dict) else value)
     if value is no_default:
         return kind
     raise _NoKey

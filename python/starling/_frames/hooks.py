@@ -10,7 +10,7 @@ import functools
 import sys
 import types
 import weakref
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -203,7 +203,7 @@ class Unoptimized:
         def compute_with_tasks(roots: list[Any]) -> Any:
             return client.get(*optimize_results(roots), sync=sync, **options)
 
-        with _mark_planned():
+        with _mark_planned(self.roots):
             if not sync:
                 return compute_with_tasks(self.roots)
             run = functools.partial(compute.compute, client, self.roots, options, compute_with_tasks)
@@ -221,7 +221,7 @@ def rewritten(
         return
     from starling._frames import compute
 
-    with _mark_planned():
+    with _mark_planned(item.expr for item in collections):
         yield compute.rewrite(client, collections, options, is_persisted)
 
 
@@ -255,10 +255,14 @@ def _is_engine_enabled() -> bool:
 
 
 @contextlib.contextmanager
-def _mark_planned() -> Iterator[None]:
+def _mark_planned(roots: Iterable[Any] = ()) -> Iterator[None]:
     from starling._dask_compat.meta_cache import MetaCache
+    from starling._frames.expressions import walk
 
-    token, metas_token = _is_planned.set(True), _metas.set(MetaCache())
+    metas = MetaCache()
+    for expr in walk(roots):
+        metas.remember(expr)
+    token, metas_token = _is_planned.set(True), _metas.set(metas)
     try:
         yield
     finally:

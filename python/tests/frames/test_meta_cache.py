@@ -48,3 +48,20 @@ def test_the_rows_do_not_matter(step):
     cache = MetaCache()
     assert first._name != second._name
     assert cache.meta_of(by_dask, first) is cache.meta_of(by_dask, second)
+
+
+def test_the_meta_of_a_built_aggregation_serves_its_copies_with_fewer_columns():
+    def aggregate(rows):
+        return dd.from_pandas(rows, 1).groupby("k").agg(total=("x", "sum"))
+
+    rows, cache = pd.DataFrame(COLUMNS), MetaCache()
+    built, narrow, other = map(aggregate, (rows, rows[["k", "x"]], rows.astype({"x": "float32"})))
+    cache.remember(built.expr)
+
+    def meta_of(step):
+        return cache.meta_of(
+            by_dask, next(it for it in step.expr.walk() if "Aggregation" in type(it).__name__)._lower()
+        )
+
+    assert meta_of(narrow) is meta_of(built)
+    assert meta_of(other).dtypes.tolist() == ["float32"]
