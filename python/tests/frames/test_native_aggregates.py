@@ -67,6 +67,18 @@ def test_the_mean_of_large_integers_that_cancel_is_exact(rows):
     assert set(both.iloc[:, 0]) == {0.0}
 
 
+def test_aggregates_whose_arguments_differ_only_in_a_cast(rows):
+    check(rows.groupby("k").n.agg(["sum", "mean"]))
+    check(rows.assign(wide=rows.int8.astype(float))[["int8", "wide"]].sum())
+
+
+def test_a_join_that_one_query_reads_twice_runs_once(rows):
+    joined = rows[["k", "n"]].merge(rows.groupby("k").x.max().reset_index(), on="k")
+    count = (joined.n > joined.n.min()).sum()
+    check(count)
+    assert starling.explain(count).count(" JOIN ") == 1
+
+
 def test_reductions_of_unsigned_and_nullable_columns(rows):
     columns = [rows[dtype] for dtype in ("uint8", "UInt8", "int64[pyarrow]", "Float64", "boolean")]
     check(*(getattr(column, name)() for column in columns for name in ("sum", "max")), columns[1].mean())

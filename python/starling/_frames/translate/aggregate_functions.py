@@ -106,7 +106,9 @@ def _float_aggregate(name: str, scope: Scope, column: Column) -> Column:
     is_wide_integer = column.kind is Kind.INTEGER and column.dtype.itemsize == 8
     if name == "mean" and is_wide_integer and scope is not Scope.WHOLE_GROUPS:
         # Dask's partial sums of integers are exact, unlike pandas' mean. Doubles lose small terms if large ones cancel.
-        text = f"(CAST(sum(CAST({column.sql} AS DECIMAL(20, 0))) AS DOUBLE) / CAST(count({column.sql}) AS DOUBLE))"
+        # The engine names an aggregate without its casts, and refuses a name that the plain sum has too.
+        total = f"sum(arrow_cast({column.sql}, 'Decimal128(20, 0)'))"
+        text = f"(CAST({total} AS DOUBLE) / CAST(count({column.sql}) AS DOUBLE))"
     result = Column(f"coalesce({text}, 0)" if name == "sum" else text, FLOAT64, name != "sum", may_be_nan=True)
     if not is_numpy(column.dtype):
         require(column.kind is not Kind.BOOLEAN or name == "mean", f"{name} of {column.dtype}")

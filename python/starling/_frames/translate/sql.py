@@ -46,9 +46,9 @@ class Cte:
     selects: list[tuple[list[str], str]]
     """For each `SELECT`: its column expressions, and the remaining text from `FROM` on."""
     is_costly: bool = False
-    """True if it is expensive enough to materialize when several queries read it."""
+    """True if it is expensive enough to materialize if it is read more than once."""
     is_nondeterministic: bool = False
-    """True if two evaluations may differ, as float sums do. It is materialized if it is read more than once."""
+    """True if two evaluations may differ, as float sums do. It is then materialized too."""
     is_reduction: bool = False
     """True if it aggregates without `GROUP BY`. It must have one row even if none of its columns is used."""
 
@@ -206,8 +206,9 @@ class CteBuilder:
             readers = [it for it in (*queries, *shared) if cte.name in it.names]
             cte = self._fastest(cte, readers)
             copies = sum(it.names[cte.name] for it in readers)
-            is_shared = (cte.is_costly and len(readers) > 1) or (cte.is_nondeterministic and copies > 1)
-            if is_shared or cte.name in materialized:
+            # The engine evaluates a CTE for each reference. A write of a join can store only the inputs of that join.
+            is_stored = cte.is_nondeterministic or (cte.is_costly and (len(readers) > 1 or not materialized))
+            if (is_stored and copies > 1) or cte.name in materialized:
                 shared.append(Statement(cte.text(names_in(readers), redirect), cte.name))
             else:
                 for reader in readers:

@@ -36,6 +36,8 @@ def reduce_to_row(translate: Translator, expr: Expr) -> Frame:
     if expr.frame.ndim == 1:
         columns = [require_column(frame.columns[0])]
     else:
+        # The engine refuses two aggregates whose arguments differ only in a cast, so each argument gets a name.
+        frame = translate.select(frame)
         columns = [require_column(lookup(frame, expr.frame._meta, label)) for label in reduced_labels(expr)]
         # Beside numbers, the minimum of booleans is an object.
         kinds = SUMMABLE - {Kind.BOOLEAN} if name in ("min", "max") else SUMMABLE
