@@ -10,17 +10,18 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any
 
 from dask.base import tokenize
 from dask.utils import key_split
 
 from starling._core.deferral import Deferral
 from starling._core.task import Task
-from starling._dask_compat.expressions import ExprSequence, FrameExpr, Repartition
+from starling._dask_compat.expressions import ExprSequence, Repartition
 from starling._dask_compat.graphs import Alias
 from starling._frames.expressions import Expr, ndim_of, walk
 from starling._frames.plan.planner import Plan
+from starling._frames.run.handover import FragmentResult, ResultTables
 from starling._frames.run.loop import run_plan
 from starling._frames.run.outcomes import Done
 from starling._frames.translate.rules.persisted import persisted_futures
@@ -32,44 +33,21 @@ if TYPE_CHECKING:
     from starling.client import Client
 
 
-class FromFutures(FrameExpr):  # type: ignore[misc]
-    """A fragment's result as a Dask expression: a future for each partition."""
-
-    _parameters: ClassVar = ["partitions", "example", "bounds"]
+class FromFutures(FragmentResult):
+    """A future for each partition."""
 
     @functools.cached_property
     def _name(self) -> str:
-        return f"{key_split(self.partitions.futures[0].key)}-{self.deterministic_token}"
-
-    @property
-    def _meta(self) -> Any:
-        return self.example
-
-    def _divisions(self) -> tuple[Any, ...]:
-        return self.bounds or (None,) * (len(self.partitions.futures) + 1)
-
-    @property
-    def unique_partition_mapping_columns_from_shuffle(self) -> Any:
-        """Dask uses this to decide whether later operations must shuffle again."""
-        return self.partitions.replaced.unique_partition_mapping_columns_from_shuffle
-
-    def __dask_tokenize__(self) -> str:
-        return str(self.partitions.token)
+        return f"{key_split(self.tables.items[0].key)}-{self.deterministic_token}"
 
     def _layer(self) -> dict[Any, Any]:
-        futures = self.partitions.futures
+        futures = self.tables.items
         aliases = {(self._name, i): Alias((self._name, i), future.key) for i, future in enumerate(futures)}
         return {future.key: future for future in futures} | aliases
 
 
-class _Partitions:
-    """An opaque wrapper, which Dask's optimizer does not traverse."""
-
-    def __init__(self, futures: list[Future], replaced: Expr) -> None:
-        self.futures, self.replaced, self.token = futures, replaced, tokenize(futures[0], futures[-1])
-
-    def __dask_tokenize__(self) -> str:
-        return str(self.token)
+def _partitions(futures: list[Future], replaced: Expr) -> ResultTables:
+    return ResultTables(futures, replaced, tokenize(futures[0], futures[-1]))
 
 
 def defer_plan(client: Client, plan: Plan, on_failure: Callable[[Exception], None], is_optional: bool) -> list[Expr]:
@@ -78,21 +56,21 @@ def defer_plan(client: Client, plan: Plan, on_failure: Callable[[Exception], Non
     if plan.write:
         (root,) = plan.roots
         (futures,) = _start(client, _Run(client, plan, [_fix_file_names(root)], [1], on_failure), is_optional)
-        return [FromFutures(_Partitions(futures, root), None, None)]
+        return [FromFutures(_partitions(futures, root), None, None)]
     fragments = list(plan.fragments.values())
     native = replace(plan, request=replace(plan.request, roots=[it.expr for it in fragments], is_result=False))
     counts = [1 if it.goes_to_client else it.frame.npartitions for it in fragments]
     started = _start(client, _Run(client, native, native.remainder({}), counts, on_failure), is_optional)
     results = {
-        it.expr._name: FromFutures(_Partitions(futures, it.expr), it.expr._meta, it.divisions)
+        it.expr._name: FromFutures(_partitions(futures, it.expr), it.expr._meta, it.divisions)
         for it, futures in zip(fragments, started, strict=True)
     }
     return plan.remainder(results)
 
 
 def placeholders_of(remainder: list[Expr]) -> list[Task]:
-    parts = (expr.partitions for expr in walk(remainder) if isinstance(expr, FromFutures))
-    return [future._task for part in parts for future in part.futures]
+    parts = (expr.tables for expr in walk(remainder) if isinstance(expr, FromFutures))
+    return [future._task for part in parts for future in part.items]
 
 
 def _fix_file_names(write: Expr) -> Expr:

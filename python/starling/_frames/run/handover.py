@@ -5,18 +5,16 @@ from __future__ import annotations
 import uuid
 from typing import Any, ClassVar
 
-from starling._dask_compat.expressions import Blockwise, BlockwiseIO, Task, TaskRef
+from starling._dask_compat.expressions import Blockwise, BlockwiseIO, FrameExpr, Task, TaskRef
 from starling._frames import convert
 from starling._frames.expressions import Expr
 from starling._frames.tasks.source_tasks import real_dtypes_to_arrow
 
 
-class FromEngine(BlockwiseIO):  # type: ignore[misc]
-    """A fragment's result as a Dask expression: Arrow tables, or their futures. The conversion to pandas fuses with its
-    consumer."""
+class FragmentResult(FrameExpr):  # type: ignore[misc]
+    """A fragment's result as a Dask expression."""
 
-    _parameters: ClassVar = ["tables", "result_shape", "example", "bounds"]
-    _funcname = "from_engine"
+    _parameters: ClassVar = ["tables", "example", "bounds"]
 
     @property
     def _meta(self) -> Any:
@@ -33,6 +31,13 @@ class FromEngine(BlockwiseIO):  # type: ignore[misc]
     def __dask_tokenize__(self) -> str:
         return str(self.tables.token)
 
+
+class FromEngine(FragmentResult, BlockwiseIO):  # type: ignore[misc]
+    """Arrow tables, or their futures. The conversion to pandas fuses with its consumer."""
+
+    _parameters: ClassVar = ["tables", "result_shape", "example", "bounds"]
+    _funcname = "from_engine"
+
     def _task(self, name: Any, index: int) -> Any:
         return Task(name, convert.to_pandas, self.tables.items[index], self.result_shape)
 
@@ -41,8 +46,8 @@ class ResultTables:
     """An opaque wrapper for a fragment's result. Dask's optimizer would otherwise traverse and hash it in every
     pass."""
 
-    def __init__(self, items: list[Any], replaced: Expr) -> None:
-        self.items, self.replaced, self.token = items, replaced, uuid.uuid4().hex
+    def __init__(self, items: list[Any], replaced: Expr, token: str | None = None) -> None:
+        self.items, self.replaced, self.token = items, replaced, token or uuid.uuid4().hex
 
     def __dask_tokenize__(self) -> str:
         return self.token
