@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import hashlib
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -22,8 +23,6 @@ partitioning_index: Final = import_private("dask.dataframe.shuffle", "partitioni
 shuffle_group: Final = import_private("dask.dataframe.shuffle", "shuffle_group")
 TARGETS: Final = "_partitions"
 """The column in which Dask's shuffle has the new partition of each row."""
-HIDDEN_PREFIX: Final = ".starling-"
-"""Begins the name of each temporary file or folder of a `to_parquet`. Readers of the data set skip such names."""
 
 _read_csv: Final = import_private("dask.dataframe.io.csv", "_read_csv")
 _NA_STRINGS: Final = import_private("pandas._libs.parsers", "STR_NA_VALUES")
@@ -35,6 +34,11 @@ def _reading(structure: str) -> Iterator[None]:
         yield
     except (AttributeError, LookupError, TypeError, ValueError) as error:
         raise InternalsChanged(f"{structure} has an unknown structure ({type(error).__name__})") from error
+
+
+def hidden_folder(dataset: str, *owner: object) -> str:
+    """The folder for the temporary files of a `to_parquet`. Readers skip it, and its owner removes it."""
+    return f"{dataset.rstrip('/')}/.starling-{hashlib.blake2b(repr(owner).encode(), digest_size=16).hexdigest()}"
 
 
 class ParquetDataset(NamedTuple):

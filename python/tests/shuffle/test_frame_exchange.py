@@ -296,6 +296,7 @@ def test_a_frequent_key_does_not_fail_a_written_join(options, skewed, monkeypatc
         for folder in (tmp_path / "actual", tmp_path / "expected")
     )
     assert actual.keys() == expected.keys()
+    assert not list((tmp_path / "actual").glob(".*"))
     for name in (name for name in actual if name.endswith(".parquet")):
         assert pq.ParquetFile(actual[name]).read().equals(pq.ParquetFile(expected[name]).read(), check_metadata=True)
     assert max(pq.read_metadata(path).num_row_groups for path in actual.values() if path.suffix) > 1

@@ -17,7 +17,7 @@ import pyarrow as pa
 from fsspec.implementations.local import LocalFileSystem
 
 from starling._dask_compat.expressions import fusion_buckets
-from starling._dask_compat.frames import HIDDEN_PREFIX, ArrowDatasetEngine
+from starling._dask_compat.frames import ArrowDatasetEngine, hidden_folder
 from starling._frames.decline import Code, Decline, Reason, require
 from starling._frames.dtypes import Dtype, Kind, arrow_type, labels_of, normalize_type, same_dtype
 from starling._frames.expressions import Expr, operation_of, options_of, walk
@@ -233,7 +233,7 @@ def _write_by_tasks(client: Client, write: WritePlan, folder: str, numbers: list
 def temporary_folder(parent: str, names: Sequence[str], by_tasks: Collection[int] = ()) -> Iterator[str]:
     """A folder for files that are named by their numbers. They get their `names` in `parent` once all are complete, so
     tasks can take over after a failure. By then, `by_tasks` must have the numbers of the files that tasks wrote."""
-    folder = os.path.join(parent, HIDDEN_PREFIX + uuid.uuid4().hex)
+    folder = hidden_folder(parent, uuid.uuid4())
     os.mkdir(folder)
     try:
         yield folder

@@ -14,7 +14,7 @@ import numpy as np
 import pandas as pd
 
 from starling._dask_compat.expressions import Chunk, TreeReduce, fused_operands
-from starling._dask_compat.frames import HIDDEN_PREFIX, concat_partitions
+from starling._dask_compat.frames import concat_partitions, hidden_folder
 from starling._dask_compat.graphs import Alias, GraphNode, Task, TaskRef
 from starling._frames.checks.self_checks import find_signature_change, operation_of_class
 from starling._frames.expressions import Expr, as_list, is_frame_expr, ndim_of, operation_of, walk
@@ -134,11 +134,11 @@ class Region:
                 sources[expr._name] = source, keys[source]
             elif operation_of(expr) == "ToParquetData":
                 files = [(*key, number) for number in range(len(slices))]
+                folder = hidden_folder(expr.path, *key)
                 for file, rows in zip(files, keys[source], strict=True):
-                    name = f"{HIDDEN_PREFIX}{expr._name[-16:]}.{partition}.{file[-1]}"
-                    tasks[file] = Task(file, write_slice, expr.io_func, TaskRef(rows), name)
+                    tasks[file] = Task(file, write_slice, expr.io_func, TaskRef(rows), folder, str(file[-1]))
                 tasks[key] = Task(
-                    key, combine_slices, expr.io_func, partition, manifest_folder(expr), *map(TaskRef, files)
+                    key, combine_slices, expr.io_func, partition, folder, manifest_folder(expr), *map(TaskRef, files)
                 )
             else:
                 combine, options = concat_partitions, dict[str, Any]()

@@ -13,7 +13,6 @@ from __future__ import annotations
 import contextlib
 import copy
 import functools
-import hashlib
 import json
 import os
 import posixpath
@@ -25,7 +24,7 @@ from typing import Any, Final
 import pandas as pd
 
 from starling._dask_compat import patching
-from starling._dask_compat.frames import HIDDEN_PREFIX, ArrowDatasetEngine
+from starling._dask_compat.frames import ArrowDatasetEngine, hidden_folder
 from starling._dask_compat.graphs import Task, TaskRef
 from starling._frames.expressions import Expr
 from starling._protocol.portable_functions import PortableFunction
@@ -56,8 +55,7 @@ def manifest_folder(expr: Expr) -> str | None:
     is_patched = not (patching.find_problem("parquet_task") or patching.find_problem("parquet_barrier"))
     if not (expr.partition_on and expr.engine is ArrowDatasetEngine and is_patched):
         return None
-    token = hashlib.blake2b(f"{_PROGRAM_TOKEN} {os.getpid()} {expr._name}".encode(), digest_size=16)
-    return f"{expr.path.rstrip('/')}/{HIDDEN_PREFIX}{token.hexdigest()}"
+    return hidden_folder(expr.path, _PROGRAM_TOKEN, os.getpid(), expr._name)
 
 
 @PortableFunction
