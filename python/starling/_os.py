@@ -77,7 +77,7 @@ def cpu_count() -> int:
 def _cpu_quotas() -> list[int]:
     """The quotas of this process's cgroup and of its ancestors, rounded up to whole cores."""
     quotas = []
-    for folder, is_legacy in _cgroup_folders("cpu"):
+    for folder, is_legacy in cgroup_folders("cpu"):
         names = ["cpu.cfs_quota_us", "cpu.cfs_period_us"] if is_legacy else ["cpu.max"]
         # A cgroup without a quota has `max` or -1.
         with contextlib.suppress(OSError, ValueError):
@@ -89,14 +89,14 @@ def _cpu_quotas() -> list[int]:
 def memory_limit() -> int:
     """The bytes of memory that this process may use: the machine's, or the limit of one of its cgroups."""
     limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
-    for folder, is_legacy in _cgroup_folders("memory"):
+    for folder, is_legacy in cgroup_folders("memory"):
         for name in ["memory.limit_in_bytes"] if is_legacy else ["memory.max", "memory.high"]:
             with contextlib.suppress(OSError, ValueError):
                 limits.append(int(read_kernel_file(f"{folder}/{name}")))
     return min(limits)
 
 
-def _cgroup_folders(controller: str) -> list[tuple[str, bool]]:
+def cgroup_folders(controller: str) -> list[tuple[str, bool]]:
     """The folders of this process's cgroup and of its ancestors, each with true if it is of cgroup v1."""
     folders = []
     with contextlib.suppress(OSError):
@@ -137,6 +137,15 @@ def kill_group_on_close(pipe: int) -> None:
     fcntl.fcntl(pipe, fcntl.F_SETOWN, -os.getpgrp())
     fcntl.fcntl(pipe, _F_SETSIG, signal.SIGKILL)
     fcntl.fcntl(pipe, fcntl.F_SETFL, fcntl.fcntl(pipe, fcntl.F_GETFL) | os.O_ASYNC)
+
+
+def wait_or_kill(process: subprocess.Popen[bytes], seconds: float) -> None:
+    """Waits for a child process to exit, and kills it after this time."""
+    try:
+        process.wait(seconds)
+    except subprocess.TimeoutExpired:
+        process.kill()
+        process.wait()
 
 
 def create_shared_file() -> int:

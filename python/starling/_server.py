@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import atexit
-import importlib
 import os
+import pkgutil
 from collections.abc import Awaitable, Generator
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -27,9 +27,10 @@ class Server:
     """`None` in an object that a task or plugin gets, which only describes a node."""
     _startup: Awaitable[Any] | None = None
 
-    def _create_node(self, module: str, options: dict[str, Any]) -> None:
+    def _create_node(self, kind: str, options: dict[str, Any]) -> None:
+        """`kind` is the name of a class of node, within `_clusters/servers/`."""
         # The nodes need the client, which imports this module. The processes of tasks never need them.
-        self._node = importlib.import_module(f"starling._clusters.servers.{module}").create(self, options)
+        self._node = pkgutil.resolve_name(f"starling._clusters.servers.{kind}")(self, **options)
 
     def _require_node(self) -> Node:
         if self._node is None:

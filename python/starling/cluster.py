@@ -25,9 +25,9 @@ from starling._adaptive import Adaptive as Adaptive
 from starling._clusters.deploy.companion import Companion
 from starling._clusters.deploy.scaler import UNBOUNDED, JobScaler, Policy
 from starling._core import event_loop, open_clients, thread_context
+from starling._core.addresses import ensure_ip
 from starling._core.durations import deadline, seconds
 from starling._core.event_loop import awaitable
-from starling._core.rpc_request import RpcRequest
 from starling._core.sizes import parse_bytes as parse_bytes
 from starling._diagnostics import dashboard, displays, node_logs, scheduler_info, stalls
 from starling._distributed.refused import no_attribute
@@ -157,7 +157,7 @@ class Cluster:
     def _close_when_idle(self, timeout_ms: int) -> None:
         session = self._companion.session
         with contextlib.suppress(errors.StarlingError):
-            RpcRequest(session, "wait_until_idle", {"timeout_ms": timeout_ms}).send_and_wait(flags=None)
+            session.rpc_in_slot("wait_until_idle", timeout_ms=timeout_ms)
             session.lose(
                 f"the cluster has shut down after its idle timeout of {timeout_ms / 1000:g} s: create a new one"
             )
@@ -581,7 +581,6 @@ def _dashboard_address(address: str) -> str:
 
 def _ip_of(host: str) -> str:
     try:
-        found = socket.getaddrinfo(host.strip("[]") or "0.0.0.0", None)
+        return ensure_ip(host.strip("[]") or "0.0.0.0")
     except (OSError, UnicodeError) as error:
         raise ValueError(f"host is {host!r}: give a name or an IP address of this machine ({error})") from None
-    return str(min(found, key=lambda entry: entry[0] != socket.AF_INET)[4][0])

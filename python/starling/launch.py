@@ -54,7 +54,7 @@ def main(arguments: Sequence[str]) -> None:
     if "--no-listen" in line.node:
         options["--listen"] = None
     # The node reports unknown arguments, and suggests the options that they resemble.
-    os.execvp(program, [program, *_format(options), *unknown])
+    os.execvp(program, [program, *command_line.format_options(options), *unknown])
 
 
 def _role_in(arguments: Sequence[str]) -> str:
@@ -112,16 +112,6 @@ def _prepare_worker(line: CommandLine, is_dask_command: bool) -> tuple[NodeOptio
     if line.dask["--preload"] or not preload.has_source_code:
         options["--preload"] = preload.scripts
     return options, [] if line.dask["--preload"] else rest
-
-
-def _format(options: NodeOptions) -> list[str]:
-    arguments = []
-    for name, value in options.items():
-        if value is True:
-            arguments.append(name)
-        elif value is not None and value is not False:
-            arguments += [f"{name}={each}" for each in (value if isinstance(value, list) else [value])]
-    return arguments
 
 
 if __name__ == "__main__":

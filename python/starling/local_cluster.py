@@ -234,24 +234,12 @@ class LocalCluster(Cluster):
         if self.processes:
             companion = Companion(arguments, timeout, self._environment)
         else:
-            companion = self._start_with_threads(arguments, timeout)
+            self._threads = ThreadHost(self._folder, self._preload)
+            companion = self._companion = self._threads.start_companion(arguments, timeout, self._environment)
+            self._threads.start(companion.session, self)
         hosted = companion.hello["hosted"]
         self._threads_per_worker, self._memory_per_worker = hosted["threads"], hosted["memory_limit"]
         return companion
-
-    def _start_with_threads(self, arguments: list[str], timeout: float | None) -> Companion:
-        self._threads = threads = ThreadHost(self._folder, self._preload)
-        try:
-            with threads.companion_socket as companion_socket:
-                arguments += ["--threads-fd", str(companion_socket.fileno())]
-                self._companion = Companion(
-                    arguments, timeout, self._environment, descriptors=[companion_socket.fileno()]
-                )
-        except BaseException:
-            threads.close()
-            raise
-        threads.start(self._companion.session, self)
-        return self._companion
 
     def _directory_of(self, worker_id: str) -> str:
         return os.path.join(self._folder, f"starling-worker-{worker_id}")

@@ -7,7 +7,7 @@ import hashlib
 import os
 import threading
 import uuid
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from starling import errors
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from starling.client import get_client as get_client
 else:
     __getattr__ = lazy_exports(__name__, "starling.client", "Client", "get_client")
-_Self = TypeVar("_Self", bound="_Leased")
+_Self = TypeVar("_Self", bound="_Holdable")
 
 _SLOT_SECONDS: Final = 0.25
 """The time for which a task that waits for a lock keeps its slot."""
@@ -64,7 +64,33 @@ class _AwaitableBool(int):
         return bool(self)
 
 
-class _Leased:
+class _Holdable:
+    """What `with`, or for an asynchronous client `async with`, acquires and releases."""
+
+    acquire: Callable[..., Any]
+    release: Callable[..., Any]
+    _resolved_client: Callable[..., Client]
+
+    def __enter__(self: _Self) -> _Self:
+        if is_awaited(self._resolved_client()):
+            raise TypeError(f"the client of the {type(self).__name__.lower()} is asynchronous: write `async with`")
+        self.acquire()
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.release()
+
+    async def __aenter__(self: _Self) -> _Self:
+        if not is_awaited(self._resolved_client()):
+            raise TypeError(f"the client of the {type(self).__name__.lower()} is not asynchronous: write `with`")
+        await self.acquire()
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        await self.release()
+
+
+class _Leased(_Holdable):
     """The base class of locks and semaphores: a named resource with a limited number of leases."""
 
     _leases: int | None = None
@@ -120,31 +146,10 @@ class _Leased:
         while self._tokens:
             self.release()
 
-    def acquire(self) -> bool:
-        raise NotImplementedError
-
     def __await__(self: _Self) -> Generator[Any, None, _Self]:
         # Dask's semaphore must be awaited before its first use.
         yield from ()
         return self
-
-    def __enter__(self: _Self) -> _Self:
-        if is_awaited(self._resolved_client()):
-            raise TypeError(f"the client of the {type(self).__name__.lower()} is asynchronous: write `async with`")
-        self.acquire()
-        return self
-
-    async def __aenter__(self: _Self) -> _Self:
-        if not is_awaited(self._resolved_client()):
-            raise TypeError(f"the client of the {type(self).__name__.lower()} is not asynchronous: write `with`")
-        await self.acquire()  # type: ignore[misc]
-        return self
-
-    async def __aexit__(self, *error: object) -> None:
-        await self.release()  # type: ignore[misc]
-
-    def __exit__(self, *error: object) -> None:
-        self.release()
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__}: {self.name}>"

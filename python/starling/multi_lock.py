@@ -11,13 +11,13 @@ from starling._core.durations import deadline
 from starling._core.rpc import is_awaited
 from starling.client import Client as Client
 from starling.client import get_client as get_client
-from starling.lock import Lock
+from starling.lock import Lock, _Holdable
 
 _RETRY_SECONDS: Final = (0.01, 0.1)
 """The range of the delay between attempts. It is jittered so that competing callers do not collide again."""
 
 
-class MultiLock:
+class MultiLock(_Holdable):
     """A set of named locks, acquired together. Holders with overlapping names exclude each other, and never deadlock.
     The namespace is separate from that of :class:`Lock`.
 
@@ -95,23 +95,8 @@ class MultiLock:
     def _run(self, function: Callable[..., Any], *args: Any) -> Any:
         return self.client.sync(function, *args, asynchronous=is_awaited(self.client))
 
-    def __enter__(self) -> MultiLock:
-        if is_awaited(self.client):
-            raise TypeError("the client of the locks is asynchronous: write `async with`")
-        self.acquire()
-        return self
-
-    def __exit__(self, *error: object) -> None:
-        self.release()
-
-    async def __aenter__(self) -> MultiLock:
-        if not is_awaited(self.client):
-            raise TypeError("the client of the locks is not asynchronous: write `with`")
-        await self.acquire()
-        return self
-
-    async def __aexit__(self, *error: object) -> None:
-        await self.release()
+    def _resolved_client(self) -> Client:
+        return self.client
 
     def __reduce__(self) -> tuple[Any, ...]:
         return MultiLock, (self.names,)

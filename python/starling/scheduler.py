@@ -80,7 +80,7 @@ class Scheduler(Server):
         if options or task_context.current_slot() is None:
             self._initial_plugins = list(options.pop("plugins", None) or ())
             self.contact_address = options.pop("contact_address", None)
-            self._create_node("scheduler", options)
+            self._create_node("scheduler:SchedulerNode", options)
             return
         self._attach(open_clients.get(), event_loop.shared_loop())
         self._stored = Variable(_PLUGINS_VARIABLE, self._client)

@@ -9,12 +9,14 @@ import shlex
 import socket
 import sys
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import starmap
 from pathlib import Path
 from typing import Any, Final
 
-from starling._clusters.deploy.command_line import WORKER_ENVIRONMENT
+from starling._clusters.deploy.command_line import WORKER_ENVIRONMENT, format_options
 from starling._clusters.deploy.remote_clusters import SchedulerOptions, refuse_certificates, write_secret
 from starling._clusters.deploy.ssh import Host, RemoteNode, logger
+from starling._core.addresses import unparse_host_port
 from starling._core.durations import deadline, seconds
 from starling._core.event_loop import awaitable, blocking
 from starling._settings import export, keywords
@@ -117,9 +119,8 @@ class SSHCluster(Cluster):
             node = RemoteNode(first, _scheduler_arguments(scheduler), self._read_secret(), export(scheduler.settings))
             undo.callback(node.stop)
             node.wait_until_ready(seconds(timeout))
-            contacts = (
-                [scheduler.contact_address] if scheduler.contact_address else map(_address, _external_addresses(node))
-            )
+            contacts = [unparse_host_port(*address) for address in _external_addresses(node)]
+            contacts = [scheduler.contact_address] if scheduler.contact_address else contacts
             self._worker_arguments += [f"--join={address}" for address in contacts]
             super().__init__(
                 workers_per_job=count,
@@ -213,16 +214,11 @@ def _for_each_host(option: str, value: Any, count: int) -> Sequence[Any]:
 
 def _arguments(options: Mapping[str, Any]) -> list[str]:
     """Converts keyword arguments to command line options."""
-    arguments = []
-    for name, value in options.items():
-        option = "--" + name.replace("_", "-")
-        if isinstance(value, Mapping):
-            value = ",".join(f"{key}={amount}" for key, amount in value.items())
-        if value is True:
-            arguments.append(option)
-        elif value is not None and value is not False:
-            arguments += [f"{option}={one}" for one in (value if isinstance(value, (list, tuple)) else [value])]
-    return arguments
+    return format_options({"--" + name.replace("_", "-"): _join_amounts(value) for name, value in options.items()})
+
+
+def _join_amounts(value: Any) -> Any:
+    return ",".join(f"{key}={amount}" for key, amount in value.items()) if isinstance(value, Mapping) else value
 
 
 def _scheduler_arguments(options: SchedulerOptions) -> list[str]:
@@ -244,13 +240,8 @@ def _reachable_address(scheduler: RemoteNode) -> str:
     candidates = [(scheduler.host.real_name(), addresses[0][1]), *addresses]
     for candidate in candidates:
         with contextlib.suppress(OSError), socket.create_connection(candidate, _CONNECT_SECONDS) as connection:
-            return _address(connection.getpeername()[:2])
+            return unparse_host_port(*connection.getpeername()[:2])
     raise RuntimeError(
-        f"the scheduler does not answer at {', '.join(map(_address, candidates))}: "
+        f"the scheduler does not answer at {', '.join(starmap(unparse_host_port, candidates))}: "
         "give scheduler_options a port that the firewall lets through"
     )
-
-
-def _address(address: tuple[str, int]) -> str:
-    host, port = address
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

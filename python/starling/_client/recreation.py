@@ -7,13 +7,14 @@ from typing import Any
 
 from starling._core.task import Task
 from starling._protocol import call_format, wire
+from starling._protocol.reducers import LoadsAs
 from starling._protocol.wire import Buffer, Value
 
 
 def run_locally(task: Task, of_cause: bool) -> Any:
     """Runs a task, or with `of_cause` the task whose exception it has."""
     session = task._session
-    (head,), _ = call_format.pickle_call(call_format.pickle_function(_return_inputs), (_RawInputs(),), {})
+    (head,), _ = call_format.pickle_call(call_format.pickle_function(_return_inputs), (LoadsAs(_raw_inputs),), {})
     collector = session.new_task(f"inputs-of-{task.key}")
     session.rpc("recreate", task=task.number, of_cause=of_cause, collector=collector.number, call=list(head))
     collector.wait()
@@ -35,15 +36,8 @@ class _Pieces(Value):
         self._attached = pieces
 
 
-class _RawInputs:
-    """Loads as the buffers of all inputs of its task."""
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return _raw_inputs, ()
-
-
 def _raw_inputs() -> list[list[Buffer]]:
-    """Referenced by pickles. The last input is the call of the recreated task, and comes first."""
+    """Referenced by pickles: the buffers of all inputs. The last is the recreated task's call, and comes first."""
     assert call_format._loading.inputs is not None
     *inputs, call = call_format._loading.inputs[0]
     return [

@@ -75,8 +75,3 @@ def start_handler(client: Client, name: str, /, **kwargs: Any) -> ActorFuture[An
         raise no_handler(name)
     call: ActorFuture[Any] = client._scheduler_process._handle(name, kwargs)
     return call
-
-
-def call_handler(client: Client, name: str, /, **kwargs: Any) -> Any:
-    """The result of `dask_scheduler.handlers[name]`."""
-    return start_handler(client, name, **kwargs).result()

@@ -63,7 +63,7 @@ class UserModule:
         """True if a tool such as IPython's autoreload has put the present file into the module, without a reload."""
 
         def mismatch(content: FileContent) -> tuple[bool, int]:
-            code = _compile(source := self._source_of(content))
+            code = (source := self._source_of(content)).compile()
             constants = differences.constants_of(differences.parse(source.text), code)
             return self._lacks_functions(code), len(differences.changed_constants(constants, variables_of(self.module)))
 
@@ -81,7 +81,7 @@ class UserModule:
 
     @functools.cached_property
     def _code(self) -> types.CodeType:
-        return _compile(self.source)
+        return self.source.compile()
 
     @functools.cached_property
     def imports(self) -> frozenset[str]:
@@ -108,13 +108,6 @@ class UserModule:
 
 def _has_autoreload() -> bool:
     return "IPython.extensions.autoreload" in sys.modules
-
-
-def _compile(source: Source) -> types.CodeType:
-    try:
-        return compile(source.text, source.path, "exec", dont_inherit=True)
-    except (SyntaxError, ValueError):
-        return compile("", source.path, "exec")
 
 
 class _Version(NamedTuple):

@@ -412,11 +412,7 @@ def _stale_imports(name: str, source: Source, sent: dict[str, int]) -> list[str]
         _sent_at_import[name] = sent
     if not (changed := sorted(it for it, old in _sent_at_import[name].items() if sent.get(it, old) != old)):
         return []
-    try:
-        code = compile(source.text, source.path, "exec", dont_inherit=True)
-    except (SyntaxError, ValueError):
-        return []
-    imports = references.import_statements(code, name if source.is_package else name.rpartition(".")[0])
+    imports = references.import_statements(source.compile(), name if source.is_package else name.rpartition(".")[0])
     return changed if any(it in sent for it in imports) else []
 
 

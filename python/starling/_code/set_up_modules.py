@@ -85,5 +85,4 @@ def _imports_any(name: str, source: Source, others: set[str]) -> bool:
 
 @functools.lru_cache(256)
 def _imports_of(name: str, source: Source) -> frozenset[str]:
-    code = compile(source.text, source.path, "exec", dont_inherit=True)
-    return references.imports_of(code, name if source.is_package else name.rpartition(".")[0])
+    return references.imports_of(source.compile(), name if source.is_package else name.rpartition(".")[0])

@@ -69,6 +69,10 @@ class Channel:
         """Sends an RPC to the cluster, and waits for the response."""
         return RpcRequest(self, method, details).send_and_wait(timeout)
 
+    def rpc_in_slot(self, method: str, timeout: float | None = None, /, **details: Any) -> Any:
+        """Like :meth:`rpc`, but a calling task keeps its slot."""
+        return RpcRequest(self, method, details).send_and_wait(timeout, flags=None)
+
     def wait_for(self, event: threading.Event | Latch, timeout: float | None = None, flags: int | None = 0) -> bool:
         """Waits for an event set by the reader thread. A calling task yields its slot meanwhile, subject to the WAITS
         `flags`. With `None` it keeps the slot."""

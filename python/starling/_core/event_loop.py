@@ -13,7 +13,7 @@ import functools
 import inspect
 import os
 import threading
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from starling._dask_compat.private_members import running_asyncio_loop
@@ -142,6 +142,15 @@ async def call_within(call: Callable[[], Any], timeout: float | None) -> Any:
     except asyncio.TimeoutError as error:
         # Before Python 3.11, asyncio has a class of its own.
         raise TimeoutError(str(error) or f"the call has not returned after {timeout} s") from error
+
+
+async def gather_all(awaitables: Iterable[Awaitable[Any]]) -> None:
+    """Raises the first error only after all have finished, so that a cleanup finds everything that has started."""
+    import asyncio
+
+    for outcome in await asyncio.gather(*awaitables, return_exceptions=True):
+        if isinstance(outcome, BaseException):
+            raise outcome
 
 
 def run_on(

@@ -87,8 +87,7 @@ class RpcRequest:
         elif not self.runs_to_completion:
             # The response will be empty, even if the request took effect.
             self._undo = None
-            self._session._connection.put(wire.CANCEL, self._number)
-            self._session._connection.wake()
+            self._session._connection.post(wire.CANCEL, self._number)
 
     def if_refused(self, undo: Callable[[], None], is_too_large: bool) -> RpcRequest:
         """Registers `undo`, which runs if the request definitely had no effect, even if nobody is waiting any more. It

@@ -227,8 +227,7 @@ class Session(Channel):
     def query(self, query: bytes) -> Task:
         """Starts a query without waiting. Its result is one buffer with the rows, empty if they stay on the workers."""
         task = self.new_task("query")
-        self._connection.put(wire.QUERY, task.number, query)
-        self._connection.wake()
+        self._connection.post(wire.QUERY, task.number, query)
         return task
 
     def new_task(self, key: Any) -> Task:
@@ -302,7 +301,7 @@ class Session(Channel):
         finished = [task.number for task in tasks.values() if task.status == FINISHED]
         lost = set(finished)
         if finished:
-            locations = RpcRequest(self, "who_has", {"tasks": finished}).send_and_wait(flags=None)
+            locations = self.rpc_in_slot("who_has", tasks=finished)
             lost -= {number for number, holders in locations if holders}
         return {key: task for key, task in tasks.items() if task.number not in lost and not self.may_fail(task)}
 

@@ -14,7 +14,6 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from starling._core.durations import deadline
-from starling._core.rpc_request import RpcRequest
 from starling._core.session import Session
 from starling._core.task import FINISHED, PENDING, Task
 from starling.errors import StarlingError
@@ -121,4 +120,4 @@ def _wait(tasks: Sequence[Task], timeout: float, flags: int | None = 0) -> bool:
 
 
 def _rpc(session: Session, operation: str, **details: Any) -> Any:
-    return RpcRequest(session, "share", {"request": {operation: details}}).send_and_wait(flags=None)
+    return session.rpc_in_slot("share", request={operation: details})

@@ -10,7 +10,6 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from starling._core import open_clients
-from starling._core.rpc_request import RpcRequest
 from starling._dask_compat import patching
 
 
@@ -41,7 +40,7 @@ def _has_requests(graph: Any) -> bool:
     declares_devices = None if client.cluster is None else client.cluster._declares_devices()
     if declares_devices:
         return True
-    workers = RpcRequest(client._session, "workers", {}).send_and_wait(flags=None)
+    workers = client._session.rpc_in_slot("workers")
     if not workers and declares_devices is None:
         warnings.warn(
             "no worker has joined yet, so Dask may drop the annotation that requests a GPU: if the workers declare "

@@ -27,7 +27,7 @@ def describe(session: Session, cluster: Cluster | None, n_workers: int = -1) -> 
     """Describes the first `n_workers` workers, or all for -1. `cluster` is the one that this program has started."""
     workers = session.rpc("workers")
     listed = workers[: None if n_workers < 0 else n_workers]
-    scheduler = RpcRequest(session, "scheduler", {}).send_and_wait(flags=None)
+    scheduler = session.rpc_in_slot("scheduler")
     services, metrics = _services_and_metrics(session, [worker["id"] for worker in listed])
     return {
         "type": "Scheduler",
@@ -52,7 +52,7 @@ def _start_time(session: Session) -> float | None:
     if session not in _start_times:
         started, read = None, {"get_variable": {"name": _STARTED_VARIABLE, "wait_ms": 0}}
         with contextlib.suppress(errors.StarlingError, TimeoutError, TypeError, ValueError):
-            started = float(RpcRequest(session, "shared", {"request": read}).send_and_wait(_SLOW_SECONDS, flags=None))
+            started = float(session.rpc_in_slot("shared", _SLOW_SECONDS, request=read))
         _start_times[session] = started
     return _start_times[session]
 

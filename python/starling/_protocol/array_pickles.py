@@ -10,6 +10,8 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final
 
+from starling._protocol.reducers import LoadsAs
+
 _BUFFER_MIN: Final = 16 * 1024
 """The size in bytes from which an out-of-band buffer is faster than the in-band copies."""
 
@@ -29,19 +31,9 @@ def _reduce(array: Any) -> Any:
     if not array.flags.forc or (is_time and not array.flags.writeable):
         if any(stride == 0 and length > 1 for stride, length in zip(array.strides, array.shape, strict=True)):
             distinct = array[tuple(slice(None if stride else 1) for stride in array.strides)]
-            return type(array).copy, (_Broadcast(distinct, array.shape),)
+            return type(array).copy, (LoadsAs(sys.modules["numpy"].broadcast_to, distinct, array.shape),)
         array = array.copy()
     return (type(array).view, (array.view("i8"), array.dtype)) if is_time else array.__reduce_ex__(5)
-
-
-class _Broadcast:
-    """Unpickles as a broadcast view of the distinct elements."""
-
-    def __init__(self, distinct: Any, shape: tuple[int, ...]) -> None:
-        self._arguments = distinct, shape
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return sys.modules["numpy"].broadcast_to, self._arguments
 
 
 def is_exclusive(buffer: object) -> bool:

@@ -7,6 +7,7 @@ import functools
 import hashlib
 import json
 import struct
+import types
 import zlib
 from collections.abc import Mapping
 from typing import Final, NamedTuple
@@ -29,6 +30,13 @@ class Source(NamedTuple):
     """The file on the client, or an empty string for a namespace package."""
     text: str
     is_package: bool
+
+    def compile(self) -> types.CodeType:
+        """The module's code, which is empty if the text is not valid."""
+        try:
+            return compile(self.text, self.path, "exec", dont_inherit=True)
+        except (SyntaxError, ValueError):
+            return compile("", self.path, "exec")
 
 
 class Environment(NamedTuple):

@@ -1,8 +1,7 @@
 """Attaches a bundle to a call, and finds it there.
 
 A flag in the call's header says where the bundle is: in an input that no argument refers to, or in a trailer of the
-first buffer. Workers of protocol 10 ignore both, and so use their own modules. They must not ignore an environment, so
-such a call follows `call_format.GUARD`, which they run instead.
+first buffer. A call whose bundle has an environment follows `call_format.GUARD`.
 """
 
 from __future__ import annotations

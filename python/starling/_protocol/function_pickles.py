@@ -138,7 +138,7 @@ class _Components:
         values = [function.__module__, function.__doc__, function.__defaults__]
         for named in (function.__kwdefaults__, function.__annotations__):
             values.append(tuple(named.items()) if named else None)
-        values += [variables.get(name, _MISSING) for name in _global_names(function.__code__)]
+        values += [variables.get(name, _MISSING) for name in global_names(function.__code__)]
         return all(map(self.add, values))
 
 
@@ -161,7 +161,7 @@ def _may_mutate_state(code: types.CodeType) -> bool:
 
 
 @functools.lru_cache(_CACHE_ENTRIES_MAX)
-def _global_names(code: types.CodeType) -> tuple[str, ...]:
+def global_names(code: types.CodeType) -> tuple[str, ...]:
     """The names of the global variables that the code may use."""
-    inner = (name for each in code.co_consts if isinstance(each, types.CodeType) for name in _global_names(each))
+    inner = (name for each in code.co_consts if isinstance(each, types.CodeType) for name in global_names(each))
     return tuple(dict.fromkeys([*_MODULE_GLOBALS, *code.co_names, *inner]))

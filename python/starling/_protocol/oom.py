@@ -8,10 +8,12 @@ import tempfile
 from collections.abc import Iterator
 from typing import Final
 
-from starling._os import IS_PORTABLE, read_kernel_file
+from starling._os import IS_PORTABLE, cgroup_folders, read_kernel_file
 
 ADVICE: Final = "split the work into more and smaller parts, or have tasks write large results to files"
-_CGROUP_ROOT: Final = "/sys/fs/cgroup"
+_CGROUP_V1_NAMES: Final = ("memory.limit_in_bytes", "total_rss", "total_shmem")
+_CGROUP_V2_NAMES: Final = ("memory.max", "anon", "shmem")
+"""The file with the limit, and the fields of `memory.stat` that count against it."""
 _CHECKED_MIN: Final = 64 * 1024 * 1024
 """The size from which the cost of the check is negligible compared to the copy."""
 
@@ -38,27 +40,12 @@ def _free_bytes() -> Iterator[int]:
         machine = _read_counters("/proc/meminfo")
         swap = machine["SwapFree:"] * 1024
         yield machine["MemAvailable:"] * 1024 + swap
-        for line in read_kernel_file("/proc/self/cgroup").splitlines():
-            _, controllers, group = line.split(":", 2)
-            if not controllers:
-                yield from (
-                    free + swap for free in _cgroup_free_bytes(_CGROUP_ROOT, group, "memory.max", "anon", "shmem")
-                )
-            elif "memory" in controllers.split(","):
-                names = "memory.limit_in_bytes", "total_rss", "total_shmem"
-                yield from (free + swap for free in _cgroup_free_bytes(f"{_CGROUP_ROOT}/memory", group, *names))
-
-
-def _cgroup_free_bytes(top: str, group: str, limit: str, *used: str) -> Iterator[int]:
-    """The free bytes of a cgroup and each ancestor: the value in the `limit` file minus the `used` fields of
-    `memory.stat`."""
-    folder = os.path.normpath(top + group)
-    while folder.startswith(top):
-        # Without a limit, the file is missing or says `max`.
-        with contextlib.suppress(OSError, KeyError, ValueError):
-            counters = _read_counters(f"{folder}/memory.stat")
-            yield max(0, int(read_kernel_file(f"{folder}/{limit}")) - sum(counters[name] for name in used))
-        folder = os.path.dirname(folder)
+        for folder, is_legacy in cgroup_folders("memory"):
+            limit, *used = _CGROUP_V1_NAMES if is_legacy else _CGROUP_V2_NAMES
+            # Without a limit, the file is missing or says `max`.
+            with contextlib.suppress(OSError, KeyError, ValueError):
+                counters = _read_counters(f"{folder}/memory.stat")
+                yield max(0, int(read_kernel_file(f"{folder}/{limit}")) - sum(counters[name] for name in used)) + swap
 
 
 def _read_counters(path: str) -> dict[str, int]:

@@ -10,6 +10,7 @@ import os
 import pickle
 from typing import Any, Final
 
+from starling._protocol.reducers import LoadsAs
 from starling._protocol.wire import Buffer
 
 _ID_BYTES: Final = 16
@@ -24,19 +25,11 @@ class UnpicklableResultError(TypeError):
     """An unpicklable result was requested outside the process that holds it."""
 
 
-class _Reference:
-    def __init__(self, id: bytes, reason: str) -> None:
-        self._arguments = id, reason
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return _resolve, self._arguments
-
-
 def pin(result: Any, reason: str, node: str) -> bytes:
     """Pins a result for the given node, and returns its reference. `reason` says why it cannot be pickled."""
     id = os.urandom(_ID_BYTES)
     _results[id] = node, result
-    return pickle.dumps(_Reference(id, reason[:_REASON_MAX]), 5) + bytes.fromhex(node) + id + _SUFFIX
+    return pickle.dumps(LoadsAs(_resolve, id, reason[:_REASON_MAX]), 5) + bytes.fromhex(node) + id + _SUFFIX
 
 
 def unpin(ids: bytes) -> None:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final, Generic, ParamSpec, TypeVar
 
 from starling._protocol import serialization
+from starling._protocol.function_pickles import global_names
 
 _Parameters = ParamSpec("_Parameters")
 _Result = TypeVar("_Result")
@@ -51,14 +52,10 @@ class PortableFunction(Generic[_Parameters, _Result]):
         if self not in copies:
             code, scope = self._function.__code__, dict(self._function.__globals__)
             copies[self] = types.FunctionType(code, scope)
-            for name in _global_names(code):
+            for name in global_names(code):
                 if isinstance(scope.get(name), PortableFunction):
                     scope[name] = scope[name]._copy(copies)
         return copies[self]
-
-
-def _global_names(code: types.CodeType) -> set[str]:
-    return set(code.co_names).union(*(_global_names(it) for it in code.co_consts if isinstance(it, types.CodeType)))
 
 
 @PortableFunction

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import operator
-import pkgutil
+import copy
 import threading
 import warnings
 from typing import Any, Final
@@ -43,7 +42,13 @@ class ReadOnly:
         if serialization.pickling.reduce_future is not None:
             advice = "pass client.scatter(read_only(value)) instead"
             warnings.warn(f"read_only has no effect on an argument that is sent with each call: {advice}", stacklevel=1)
-        return _MARK, ((self.value,),)
+        return mark, ((self.value,),)
+
+    def __copy__(self) -> ReadOnly:
+        return ReadOnly(self.value)
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> ReadOnly:
+        return ReadOnly(copy.deepcopy(self.value, memo))
 
 
 class _Marks(threading.local):
@@ -59,22 +64,3 @@ def mark(wrapped: tuple[Any]) -> Any:
     if marks.values is not None:
         marks.values.append(wrapped[0])
     return wrapped[0]
-
-
-class _Call:
-    """Loads as the result of a call."""
-
-    def __init__(self, function: Any, *args: Any) -> None:
-        self._call = function, args
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return self._call
-
-    def __call__(self, wrapped: tuple[Any]) -> Any:
-        # `copy` calls the function of a reducer without loading it.
-        return ReadOnly(wrapped[0])
-
-
-_MODULE: Final = _Call(getattr, _Call(pkgutil.resolve_name, "starling._protocol"), "read_only", None)
-_MARK: Final = _Call(getattr, _MODULE, "mark", operator.itemgetter(0))
-"""Loads as :func:`mark`. Workers of protocol 10 lack this module, and only unwrap the value."""

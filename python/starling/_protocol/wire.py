@@ -180,6 +180,11 @@ class Connection:
             self._is_woken = True
             self._wake.put(True)
 
+    def post(self, kind: int, number: int, body: bytes = b"", flags: int = 0) -> None:
+        """Queues a frame, and wakes the writer. It never blocks."""
+        self.put(kind, number, body, flags=flags)
+        self.wake()
+
     def release(self, number: int) -> None:
         """Queues a RELEASE, to be batched into one frame with later releases."""
         self._released.append(number)

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, Final
 from starling import _os
 from starling._core import source_changes
 from starling._core.deferral import Deferral
-from starling._core.rpc_request import RpcRequest
 from starling._core.task import FINISHED
 from starling._core.task import Task as ClusterTask
 from starling._dask_compat.exchange import bundle_of
@@ -67,7 +66,7 @@ def submit_in_stages(
         return submit(graph)
     is_deferred = False
     try:
-        stages = _Stages(graph, target, submit, can_wait=staging is not Staging.NONE)
+        stages = StagedGraph(graph, target, submit, can_wait=staging is not Staging.NONE)
         planner = planning.Planner(stages, expression, lambda: _find_capacity(target))
         if staging is Staging.BLOCKING:
             planner.run()
@@ -90,7 +89,7 @@ def _drop_tasks(graph: TaskGraph) -> None:
 def _find_capacity(target: Target) -> Capacity:
     from starling._shuffle.frames.planning import Capacity
 
-    workers = RpcRequest(target.session, "workers", {}).send_and_wait(flags=None)
+    workers = target.session.rpc_in_slot("workers")
     threads, limits = sum(it["nthreads"] for it in workers), [it["memory_limit"] for it in workers]
     if not limits or not all(limits):
         return Capacity(threads, (), 0)
@@ -111,7 +110,7 @@ def _may_share_memory(target: Target, local_workers: list[dict[str, Any]]) -> bo
     return math.isclose(sum(it["memory_limit"] for it in local_workers), _os.memory_limit(), rel_tol=0.01)
 
 
-class _Stages:
+class StagedGraph:
     """Updates the graph in place. What has been submitted and is still needed is in its `earlier`."""
 
     def __init__(self, graph: TaskGraph, target: Target, submit: Submit, can_wait: bool) -> None:

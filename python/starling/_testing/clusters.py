@@ -52,10 +52,7 @@ async def _start_nodes(
     async with resolve("distributed.Scheduler")(**{"host": _LOOPBACK, **scheduler_options}) as scheduler:
         workers = [worker_class(scheduler.address, **options) for options in worker_options]
         try:
-            # If one fails, the others must have started before they are closed.
-            for outcome in await asyncio.gather(*workers, return_exceptions=True):
-                if isinstance(outcome, BaseException):
-                    raise outcome
+            await event_loop.gather_all(workers)
             yield [scheduler, *workers]
         finally:
             await asyncio.gather(*(worker.close() for worker in workers))

@@ -19,18 +19,13 @@ def cleanup() -> Iterator[None]:
         yield
 
 
-@pytest.fixture
-def loop_in_thread() -> Iterator[Any]:
+def _loop() -> Iterator[Any]:
     """The event loop of all blocking clients. Like `cleanup`, it closes the test's clients."""
     with clean():
         yield event_loop.shared_loop()
 
 
-@pytest.fixture
-def loop() -> Iterator[Any]:
-    """The same as `loop_in_thread`."""
-    with clean():
-        yield event_loop.shared_loop()
+loop, loop_in_thread = pytest.fixture(_loop), pytest.fixture(_loop)
 
 
 @pytest.fixture

@@ -184,11 +184,7 @@ class _Child:
             return
         self._is_closing = True
         self.connection.close()
-        try:
-            self._process.wait(_EXIT_SECONDS)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait()
+        _os.wait_or_kill(self._process, _EXIT_SECONDS)
         self.installation.record.close()
 
 

@@ -187,8 +187,7 @@ class Slot:
                     if self._client is not None:
                         self._client._session.interrupt(thread)
             # Without this acknowledgement, the node kills this process.
-            self._connection.put(wire.GOES_ON, frame.number)
-            self._connection.wake()
+            self._connection.post(wire.GOES_ON, frame.number)
         return None
 
     def _run(self, number: int, call: Received, inputs: list[Received]) -> tuple[bytes, int]:
@@ -286,8 +285,7 @@ class Slot:
                 session.before_waiting = self._report_blocked
                 self._calls = queue.SimpleQueue()
                 # Prefetching stops here. The first client frame signals that to the node.
-                self._connection.put(wire.RELEASE, 0)
-                self._connection.wake()
+                self._connection.post(wire.RELEASE, 0)
                 threading.Thread(target=self._read, args=(session, self._calls), daemon=True).start()
                 self._client = open_clients.client_class._of_session(session)
             return self._client
@@ -330,14 +328,9 @@ class Slot:
         if task is None:
             return None
         self._prepare_for_next_task(flags)
-        self._connection.put(wire.WAITS, task, flags=flags)
-        self._connection.wake()
+        self._connection.post(wire.WAITS, task, flags=flags)
 
-        def resume() -> None:
-            self._connection.put(wire.GOES_ON, task, flags=flags & wire.SECEDES)
-            self._connection.wake()
-
-        return resume
+        return lambda: self._connection.post(wire.GOES_ON, task, flags=flags & wire.SECEDES)
 
     def _prepare_for_next_task(self, flags: int) -> None:
         """Starts a thread for the task that the node may send after a WAITS with these flags."""

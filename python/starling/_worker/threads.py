@@ -19,6 +19,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import _os, errors
+from starling._clusters.deploy.companion import Companion
 from starling._core import open_clients, task_context, task_options, thread_context
 from starling._core.task_context import functions_by_thread
 from starling._protocol import pinned_results, wire
@@ -41,13 +42,13 @@ _POOL_POLL_SECONDS: Final = 0.25
 
 class ThreadHost:
     """The threads and workers of one cluster. The companion (the `starling client` subprocess, which hosts the
-    cluster's nodes) requests threads over `companion_socket`."""
+    cluster's nodes) requests threads over a socket."""
 
     def __init__(self, folder: str, preload: Preload, owner: Worker | None = None) -> None:
         self.folder, self.preload = folder, preload
         self.owner = owner
         """The `Worker` that the program has started, if the companion hosts only that."""
-        node_socket, self.companion_socket = _os.stream_pair()
+        node_socket, self._companion_socket = _os.stream_pair()
         self._connection = Connection(node_socket)
         self._lock = threading.Lock()
         self._workers: dict[str, ThreadWorker] = {}
@@ -55,6 +56,18 @@ class ThreadHost:
         self._is_closed = False
         self.cluster: Cluster | None = None
         self._task_client: Client | None = None
+
+    def start_companion(
+        self, arguments: list[str], timeout: float | None, environment: dict[str, str], ticket: str | None = None
+    ) -> Companion:
+        """Starts the companion whose workers get their threads here. If that fails, this host closes."""
+        try:
+            with self._companion_socket:
+                descriptor = self._companion_socket.fileno()
+                return Companion([*arguments, f"--threads-fd={descriptor}"], timeout, environment, ticket, [descriptor])
+        except BaseException:
+            self.close()
+            raise
 
     def start(self, session: Session, cluster: Cluster | None = None) -> None:
         """Begins to serve a companion that is running."""
@@ -162,7 +175,7 @@ class ThreadHost:
             open_clients.remove(client)
         self._connection.close()
         self._connection.forget()
-        self.companion_socket.close()
+        self._companion_socket.close()
         for entry in [entry for entry in sys.path if isinstance(entry, str) and entry.startswith(self.folder)]:
             # Uploads have added these.
             with contextlib.suppress(ValueError):

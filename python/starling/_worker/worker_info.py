@@ -72,7 +72,9 @@ class Worker(Server):
             self._describe(hello)
             return
         scheduler_ip = hello if scheduler_ip is None else scheduler_ip
-        self._create_node("worker", {"scheduler_ip": scheduler_ip, "scheduler_port": scheduler_port, **options})
+        self._create_node(
+            "worker:WorkerNode", {"scheduler_ip": scheduler_ip, "scheduler_port": scheduler_port, **options}
+        )
         assert self._node is not None
         self._describe({"nthreads": self._node.nthreads, "resources": dict(options.get("resources") or {})})
         self._instances.discard(self)

@@ -10,7 +10,7 @@ from nodes import Nodes
 from waiting import until
 
 from starling import ActorRestartedWarning, Client, KilledWorker, SchedulerPlugin, StarlingError, get_client, wait
-from starling._client.scheduler_process import call_handler
+from starling._client.scheduler_process import start_handler
 
 
 def add_handlers(dask_scheduler: Any) -> None:
@@ -53,9 +53,9 @@ def test_all_clients_get_the_same_process(client: Client) -> None:
 
 def test_handlers_keep_their_state_for_tasks_and_across_a_restart(client: Client) -> None:
     with pytest.raises(StarlingError, match="no handler 'total'"):
-        call_handler(client, "total")
+        start_handler(client, "total").result()
     client.run_on_scheduler(add_handlers)
-    client.gather(client.map(lambda number: call_handler(get_client(), "add", number=number), range(10)))
+    client.gather(client.map(lambda number: start_handler(get_client(), "add", number=number).result(), range(10)))
     client.restart()
     assert client.run_on_scheduler(lambda dask_scheduler: len(dask_scheduler.workers)) == 2
     assert client.sync(client.scheduler.total) == 45

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import os
 import sys
 import threading
@@ -179,13 +180,13 @@ def test_tasks_get_the_value_of_a_read_only_result_without_a_pickle(client):
     assert client.submit(lambda lock: lock.locked(), lock).result() is False
 
 
-def test_read_only_in_a_call_warns_and_a_worker_without_it_gets_the_value(client, monkeypatch):
+def test_read_only_in_a_call_warns_and_loads_as_its_value(client):
     with pytest.warns(UserWarning, match="read_only has no effect"):
         assert client.submit(len, read_only([1, 2])).result() == 2
-    pieces = serialization.dumps(read_only([1, 2]))
-    monkeypatch.delattr("starling._protocol.read_only")
-    monkeypatch.setitem(sys.modules, "starling._protocol.read_only", None)
-    assert serialization.loads(pieces) == [1, 2]
+    marked = read_only([1, 2])
+    assert serialization.loads(serialization.dumps(marked)) == [1, 2]
+    assert copy.copy(marked).value is marked.value
+    assert copy.deepcopy(marked).value == [1, 2]
 
 
 def test_tasks_share_the_hash_table_of_a_lookup_table(client):

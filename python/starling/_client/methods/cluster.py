@@ -15,7 +15,6 @@ from starling._core.assignable import assignable_property
 from starling._core.client_base import ClientBase
 from starling._core.durations import deadline, seconds
 from starling._core.event_loop import awaitable
-from starling._core.rpc_request import RpcRequest
 from starling._core.task import FINISHED, PENDING, Task
 from starling._diagnostics import dashboard, scheduler_info, stalls, versions
 from starling._protocol import task_keys
@@ -61,7 +60,7 @@ class ClusterMethods(ClientBase):
 
     def _describe_scheduler(self) -> Any:
         # A calling task keeps its slot, since its own node answers.
-        return RpcRequest(self._session, "scheduler", {}).send_and_wait(flags=None)
+        return self._session.rpc_in_slot("scheduler")
 
     def _select_workers(self, names: str | Iterable[str] | None) -> list[dict[str, Any]]:
         return addresses.select(self._session.rpc("workers"), names)

@@ -13,7 +13,6 @@ from starling._core import addresses
 from starling._core.client_base import ClientBase
 from starling._core.durations import seconds
 from starling._core.event_loop import awaitable
-from starling._core.rpc_request import RpcRequest
 from starling._core.task import ERROR, PENDING
 from starling._diagnostics import profiles
 from starling.future import Future, futures_of, wait_for
@@ -253,8 +252,7 @@ class DebuggingMethods(ClientBase):
         ids = {name: [worker["id"] for worker in addresses.select(joined, [str(name)])] for name in names}
         if unknown := [name for name in names if not ids[name]]:
             raise KeyError(f"there is no worker {unknown[0]!r}: scheduler_info() lists them")
-        details = {"workers": sorted({*itertools.chain.from_iterable(ids.values())}), "timeout": limit}
-        by_id = RpcRequest(self._session, "restart_workers", details).send_and_wait()
+        by_id = self._session.rpc("restart_workers", workers=sorted(set().union(*ids.values())), timeout=limit)
         outcomes = {name: max(by_id[id] for id in ids[name]) for name in names}
         if raise_for_error and (late := [name for name in names if outcomes[name] != "OK"]):
             raise TimeoutError(f"the workers {late} have left, or have not restarted after {timeout} s")

@@ -166,6 +166,17 @@ def _lifetime_options(values: Mapping[str, Any], settings: Mapping[str, Any]) ->
     }
 
 
+def format_options(options: NodeOptions) -> list[str]:
+    """The arguments of a node with these options."""
+    arguments = []
+    for name, value in options.items():
+        if value is True:
+            arguments.append(name)
+        elif value is not None and value is not False:
+            arguments += [f"{name}={each}" for each in (value if isinstance(value, (list, tuple)) else [value])]
+    return arguments
+
+
 def join_address(address: str) -> str:
     """The value of `--join` for a scheduler's address or a ticket."""
     if addresses.is_ticket(address) or address.startswith("/"):

@@ -150,8 +150,4 @@ class Companion:
         """Disconnects, and shuts down the cluster if the companion started it."""
         self.session.lose("this client was closed: create a new one")
         self.connection.close()
-        try:
-            self._process.wait(_EXIT_SECONDS + _HAND_OVER_SECONDS * self.session.has_fired)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait()
+        _os.wait_or_kill(self._process, _EXIT_SECONDS + _HAND_OVER_SECONDS * self.session.has_fired)

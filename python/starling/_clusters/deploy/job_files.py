@@ -23,12 +23,12 @@ def write_ticket(folder: str, secret_file: str, address: str) -> str:
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True)
     if done.returncode != 0:
         raise StarlingError(f"the ticket for the jobs was not issued: {done.stderr.strip()}")
-    return _write_private(folder, ".ticket", done.stdout)
+    return write_private(folder, ".ticket", done.stdout)
 
 
 def write_environment(folder: str, variables: Mapping[str, str]) -> str | None:
     """Writes environment variables for `--environment-file`, and returns the path; `None` without any."""
-    return _write_private(folder, ".json", json.dumps(variables)) if variables else None
+    return write_private(folder, ".json", json.dumps(variables)) if variables else None
 
 
 def load(arguments: Sequence[str]) -> list[str]:
@@ -50,7 +50,8 @@ def _locate(path: str) -> str:
     return copy if os.path.exists(copy) and not os.access(path, os.R_OK) else path
 
 
-def _write_private(folder: str, suffix: str, text: str) -> str:
+def write_private(folder: str | None, suffix: str, text: str) -> str:
+    """Writes a new file that only this user can read, and returns its absolute path."""
     descriptor, path = tempfile.mkstemp(prefix="starling-", suffix=suffix, dir=folder)
     with open(descriptor, "w") as file:
         file.write(text)

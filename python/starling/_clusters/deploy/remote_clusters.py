@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import secrets
-import tempfile
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from starling._clusters.deploy.job_files import write_private
 from starling._settings import config, keywords
 from starling._settings.security import has_certificates
 
@@ -41,11 +41,8 @@ class SchedulerOptions(NamedTuple):
 
 
 def write_secret(folder: str | None) -> str:
-    """Writes a new secret to a file that only this user can read, and returns the file's absolute path."""
-    descriptor, path = tempfile.mkstemp(prefix="starling-", suffix=".secret", dir=folder)
-    with open(descriptor, "w") as file:
-        file.write(secrets.token_hex(32))
-    return path
+    """Writes a new secret to a private file, and returns the file's absolute path."""
+    return write_private(folder, ".secret", secrets.token_hex(32))
 
 
 def refuse_certificates(security: object) -> None:

@@ -18,6 +18,8 @@ import threading
 from collections.abc import Mapping, Sequence
 from typing import IO, Any, Final
 
+from starling import _os
+
 logger = logging.getLogger("starling.ssh")
 
 _RUN_FIRST_LINE: Final = """exec sh -c 'IFS= read -r script; eval "$script"'"""
@@ -124,11 +126,7 @@ class RemoteNode:
     def stop(self) -> None:
         """Stops the node, and waits for it to exit."""
         self._stopping.set()
-        try:
-            self._process.wait(_STOP_SECONDS if self._is_ready else 0)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait()
+        _os.wait_or_kill(self._process, _STOP_SECONDS if self._is_ready else 0)
 
     def _write(self, stdin: IO[bytes], text: str) -> None:
         with contextlib.suppress(BrokenPipeError), stdin:

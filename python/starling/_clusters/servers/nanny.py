@@ -57,7 +57,7 @@ class Nanny(Server):
         if options.get("worker_class") is Worker:
             del options["worker_class"]
         options |= {"scheduler_ip": scheduler_ip, "scheduler_port": scheduler_port, "scheduler_file": scheduler_file}
-        self._create_node("worker", options | {"port": worker_port})
+        self._create_node("worker:WorkerNode", options | {"port": worker_port})
         self.name, self.nthreads, self.env = self._node.name, self._node.nthreads, self._node.env
         self.resources, self.scheduler_addr = options.get("resources"), self._node.scheduler_address
         self.local_directory = self._node.folder

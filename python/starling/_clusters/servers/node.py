@@ -18,7 +18,6 @@ from typing import Any, Final
 
 from starling import errors
 from starling._clusters.deploy.companion import Companion
-from starling._core.rpc_request import RpcRequest
 from starling._core.session import Session
 from starling._distributed.utils import Status
 from starling._server import Server, running_nodes
@@ -121,7 +120,7 @@ class Node:
 
     def rpc(self, method: str, timeout: float | None = None, /, **details: Any) -> Any:
         """Sends a request to the cluster, and waits for the response."""
-        return RpcRequest(self.session, method, details).send_and_wait(timeout, flags=None)
+        return self.session.rpc_in_slot(method, timeout, **details)
 
     def wait_for_event(self, name: str, time_left: Callable[[], float | None] = lambda: None) -> bool:
         """Waits until a cluster event is set, or returns false on timeout. Raises `StarlingError` if the companion has

@@ -39,11 +39,6 @@ _WORKERS_EXIT_SECONDS: Final = 2.0
 """How long a closing scheduler waits for its workers to leave."""
 
 
-def create(owner: Scheduler, options: dict[str, Any]) -> SchedulerNode:
-    """The node for the constructor's arguments."""
-    return SchedulerNode(owner, **options)
-
-
 class _ClusterScheduler(Scheduler):
     """A scheduler that ends with its cluster manager."""
 

@@ -46,11 +46,6 @@ _RETRY_SECONDS: Final = 0.2
 _MPI_TIMEOUTS_MAX: Final = 3
 
 
-def create(owner: Worker | Nanny, options: dict[str, Any]) -> WorkerNode:
-    """The node for the constructor's arguments."""
-    return WorkerNode(owner, **options)
-
-
 class WorkerNode(Node):
     """A worker in a companion, which is also a client of the cluster."""
 
@@ -191,14 +186,7 @@ class WorkerNode(Node):
             self.companion = Companion(arguments, _JOIN_SECONDS, environment, ticket)
             return
         threads = ThreadHost(self.folder, preload, self.owner)
-        try:
-            with threads.companion_socket as companion_socket:
-                descriptor = companion_socket.fileno()
-                arguments = [*arguments, f"--threads-fd={descriptor}"]
-                self.companion = Companion(arguments, _JOIN_SECONDS, environment, ticket, [descriptor])
-        except BaseException:
-            threads.close()
-            raise
+        self.companion = threads.start_companion(arguments, _JOIN_SECONDS, environment, ticket)
         self._threads = threads
         threads.start(self.companion.session)
 

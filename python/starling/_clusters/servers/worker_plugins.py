@@ -11,6 +11,7 @@ from typing import Any
 
 import cloudpickle
 
+from starling._protocol.reducers import LoadsAs
 from starling._settings import config
 from starling._settings.support import warns
 from starling.plugins import _host
@@ -46,21 +47,11 @@ def set_up(worker: Any, path: str | None) -> None:
         id, token = f"{worker.id}-{index}", uuid.uuid4().hex
         _objects[token] = plugin
         name = getattr(plugin, "name", None) or f"{type(plugin).__name__}-{index}"
-        _host.install(name, id, [cloudpickle.dumps(_Reference(token))], worker)
+        _host.install(name, id, [cloudpickle.dumps(LoadsAs(_take, token))], worker)
         _host.check(id)
 
 
 _objects: dict[str, Any] = {}
-
-
-class _Reference:
-    """Unpickles as an object of this process."""
-
-    def __init__(self, token: str) -> None:
-        self._token = token
-
-    def __reduce__(self) -> Any:
-        return _take, (self._token,)
 
 
 def _take(token: str) -> Any:

@@ -245,13 +245,13 @@ class SpecCluster(Cluster):
             if surplus := [name for name in self.workers if name not in self.worker_spec]:
                 if self.status == Status.running:
                     await event_loop.in_thread(self._retire, surplus)
-                await _gather_all(self._close_worker(name) for name in surplus)
+                await event_loop.gather_all(self._close_worker(name) for name in surplus)
             self._failed &= self.worker_spec.keys()
             if self.status == Status.running:
                 missing = [(name, spec) for name, spec in self.worker_spec.items() if name not in self.workers]
                 if missing:
                     self._scaler.start_error = None
-                await _gather_all(self._start_worker(name, spec) for name, spec in missing)
+                await event_loop.gather_all(self._start_worker(name, spec) for name, spec in missing)
 
     async def _start_worker(self, name: Any, spec: Spec) -> None:
         address = getattr(self.scheduler, "contact_address", None) or self.scheduler.address
@@ -497,13 +497,6 @@ def close_clusters() -> None:
     for cluster in list(SpecCluster._instances):
         if cluster in clusters._open:
             cluster.__exit__()
-
-
-async def _gather_all(coroutines: Iterable[Any]) -> None:
-    """Raises the first error only after all have finished, so that a cleanup finds everything that has started."""
-    for outcome in await asyncio.gather(*coroutines, return_exceptions=True):
-        if isinstance(outcome, BaseException):
-            raise outcome
 
 
 def _connect(address: str) -> Companion:

@@ -9,9 +9,9 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import math
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import SimpleNamespace
-from typing import Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import numpy as np
 
@@ -21,6 +21,9 @@ from starling._frames.expressions import Expr, is_expr
 from starling._shuffle.frames import pieces, sizes, suspects
 from starling._shuffle.frames.skew import Operations, Region, find_region
 from starling._shuffle.frames.tasks import PlanFunction, Shuffle, read_layer
+
+if TYPE_CHECKING:
+    from starling._shuffle.stages import StagedGraph
 
 _PIECES_PER_PARTITION_MAX: Final = 32
 """Up to this many pieces for each source and target cost less than the partitions' own tasks."""
@@ -53,18 +56,6 @@ class Capacity(NamedTuple):
     """The least memory per thread."""
     announced_bytes: float = math.inf
     """The largest limit that a worker announces."""
-
-
-class StagedGraph(Protocol):
-    """See `_shuffle/stages.py`."""
-
-    can_wait: bool
-
-    def pending_nodes(self) -> Mapping[Any, GraphNode]: ...
-
-    def update(self, nodes: Mapping[Any, GraphNode]) -> None: ...
-
-    def compute(self, tasks: Sequence[Task], deferred: Collection[Any] | None = None) -> list[Any]: ...
 
 
 def has_shuffles(nodes: Mapping[Any, GraphNode]) -> bool:
