@@ -188,6 +188,13 @@ def test_a_half_done_write_that_the_script_skips_stops_the_next_step(runs: Runs,
         runs.run(lambda: None, finish=True)
 
 
+def test_an_omitted_lazy_write_to_a_remote_store_is_named(runs: Runs) -> None:
+    url = f"memory://{uuid.uuid4().hex}"
+    runs.run(lambda: costly(runs, rows()).to_parquet(f"{url}/out", compute=False))
+    with pytest.warns(RuntimeWarning, match=r"has begun a write to memory:.*/out with compute=False"):
+        runs.run(lambda: None, finish=True)
+
+
 @pytest.mark.parametrize("options", [{"append": True}, {"partition_on": "key"}], ids=lambda it: "-".join(it))
 def test_other_data_never_replaces_a_finished_write(runs: Runs, store: Store, options: dict[str, Any]) -> None:
     runs.run(lambda: write(store, costly(runs, rows()), **options))

@@ -155,7 +155,9 @@ def test_a_database_that_a_task_only_reads_is_an_input(job: Job) -> None:
         assert [job.run(function) for _ in range(2)] == [([(version,)], 1), ([(version,)], 0)]
 
 
-def test_a_database_that_has_lost_the_rows_of_finished_tasks_stops_the_run(job: Job) -> None:
+def test_a_database_that_has_lost_the_rows_of_finished_tasks_stops_the_run(
+    job: Job, capsys: pytest.CaptureFixture[str]
+) -> None:
     def execute(statement: str) -> None:
         with contextlib.closing(sqlite3.connect(job.folder / "db")) as database, database:
             database.execute(statement)
@@ -163,7 +165,11 @@ def test_a_database_that_has_lost_the_rows_of_finished_tasks_stops_the_run(job: 
     insert = "db = sqlite3.connect(folder + b'/db'); db.execute('INSERT INTO t VALUES (1)'); db.commit(); db.close()"
     function = by_value(f"import sqlite3\ndef f(): {insert}")
     execute("CREATE TABLE t (x)")
-    assert [job.run(function, [1, 2])[1] for _ in range(2)] == [2, 0]
+    assert [job.run(function, [1, 2, 3])[1] for _ in range(2)] == [3, 0]
+    assert "db has changed since" not in capsys.readouterr().err
+    execute("DELETE FROM t WHERE rowid = 2")
+    job.run(function, [1, 2, 3])
+    assert "db has changed since the last recorded task" in capsys.readouterr().err
     with Client(job.cluster, resume=job.folder / "journal") as client:
         execute("DELETE FROM t WHERE rowid = 1")
         with pytest.raises(ResumeError, match="db, which has lost rows since"):

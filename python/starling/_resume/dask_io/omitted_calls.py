@@ -7,6 +7,8 @@ import posixpath
 from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Final
 
+from starling._core.background_warnings import show_warning
+from starling._protocol.error_format import CONTROL_ESCAPES
 from starling._resume import target_notes
 from starling._resume.dask_io.location import Location
 from starling._resume.dask_io.targets import Target, Targets
@@ -47,11 +49,11 @@ class OmittedCalls:
                 yield target
 
     def _find_unfinished(self) -> Iterator[Target]:
-        for target in self._current(self._half_done):
-            is_written = any(f"{it}/".startswith(f"{target.url}/") for it in self.written_folders)
-            is_omitted = not (target.call_count or target.pending_call or is_written)
-            if target.has_unfinished_call or (is_omitted and IS_LAZY in target.flags):
-                yield target
+        return (it for it in self._current(self._half_done) if it.has_unfinished_call or self._omits_lazy_call(it))
+
+    def _omits_lazy_call(self, target: Target) -> bool:
+        is_written = any(f"{it}/".startswith(f"{target.url}/") for it in self.written_folders)
+        return IS_LAZY in target.flags and not (target.call_count or target.pending_call or is_written)
 
     def check_call(self, target: Target) -> None:
         """A script that has looked for a half-done output, and goes on to a new one, has taken it for finished."""
@@ -77,6 +79,13 @@ class OmittedCalls:
                 f"the program or its inputs have changed, and only an earlier run has written to "
                 f"{enumerate_files(outdated)}: remove what is outdated and run the program again, {FINISH_ANYWAY}"
             )
+        # Without the call, the credentials for a listing are unknown.
+        if remote := [it.url for it in self._current(self._earlier) if "://" in it.url and self._omits_lazy_call(it)]:
+            text = (
+                f"an earlier run has begun a write to {enumerate_files(remote)} with compute=False, and this run has "
+                "not repeated it: check that it is complete"
+            )
+            show_warning(text.translate(CONTROL_ESCAPES))
 
 
 def _file_names(target: Target) -> set[str]:

@@ -210,7 +210,7 @@ class Accesses:
             if _stamp_database(path) == found:
                 self._inputs.update(found)
             else:
-                self._inputs[stamps.DATABASE + path] = ""
+                self._inputs[stamps.DATABASE + path] = stamps.status(path)
                 self.escape(caller, f"the database {path}")
         for path, (before, is_argument) in self._named.items():
             is_observed = stamps.CONTENTS + path in self._inputs or path in self._written or path in self._appended

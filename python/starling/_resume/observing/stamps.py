@@ -28,7 +28,7 @@ CODE: Final = "c:"
 UNSEEN: Final = "u:"
 """A description of something that cannot be observed. It has no stamp."""
 DATABASE: Final = "d:"
-"""A database of SQLite that the task has changed. It has no stamp."""
+"""A database of SQLite that the task has changed. Its stamp is the status afterwards, and invalidates no task."""
 PATH_KINDS: Final = (CONTENTS, STATUS, NAMED, EXISTENCE, LISTING, TREE, PREFIX)
 
 MISSING: Final = "missing"

@@ -15,6 +15,9 @@ class Databases:
         keys = (key for it in contents.executions.values() if it.is_reusable for key in it.inputs)
         paths = {stamps.split(key)[1] for key in keys if key.startswith(stamps.DATABASE)}
         self._at_start = {path: (stamps.status(path), _count_rows(path)) for path in paths}
+        recorded = contents.inputs() if paths else set()
+        self.changed = [path for path in paths if (stamps.DATABASE + path, self._at_start[path][0]) not in recorded]
+        """Those that are not as any task has left them."""
 
     def find_emptied(self) -> list[str]:
         """Those that have no rows, or fewer than when the run began."""

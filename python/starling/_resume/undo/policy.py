@@ -69,6 +69,11 @@ class UndoPolicy:
                     "and they would be skipped: use --start-over (start_over=True), and keep the rows in a resumed "
                     "run, which client.is_resuming tells"
                 )
+            if changed := self._databases.changed:
+                announce(
+                    f"{enumerate_files(changed)} has changed since the last recorded task wrote to it, and finished "
+                    "tasks are skipped: if rows of theirs were deleted, use --start-over (start_over=True)"
+                )
             self._check_lost_inputs()
             if self._progress is not None and self._job.is_edited and (left := effects.find_left_in_place()):
                 raise ResumeError(
