@@ -25,10 +25,12 @@ class _UnfusedTask(Task):  # type: ignore[misc]
 
 
 class _ItemTask(_UnfusedTask):
+    """An unfused task that runs on a worker. The others only describe an exchange, and a pass replaces them."""
+
     __slots__ = ()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        # It may have to run, on a worker that lacks this class.
+        # The worker may lack this class.
         return Task, (self.key, self.func, *self.args)
 
 
@@ -53,7 +55,7 @@ def unfused_task(key: Any, function: Any, *args: Any) -> Task:
 
 
 def collect_cuts(*writes: Sequence[Any]) -> tuple[Sequence[Any], ...]:
-    """Graphs that earlier releases have pickled refer to this name."""
+    """Collects the shuffle writes of an exchange. Pickled graphs refer to this name, so it cannot change."""
     return writes
 
 

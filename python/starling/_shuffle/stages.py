@@ -58,6 +58,7 @@ def submit_in_stages(
 ) -> dict[Key, Future]:
     """Like `submit(graph)`, but adapts the graph's shuffles to their data."""
     actors = graph.options.get("actors")
+    # Only that module builds the tasks of shuffles. Without it, a program need not import pandas for the planner.
     if "starling._shuffle.frames.tasks" not in sys.modules or not (actors is None or actors is False):
         return submit(graph)
     from starling._shuffle.frames import planning
