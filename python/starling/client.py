@@ -30,7 +30,7 @@ from starling._client.user_code import CodeOptions
 from starling._clusters.deploy import connecting
 from starling._clusters.deploy.companion import Companion, startup_hooks
 from starling._clusters.takeover.connection import Takeover
-from starling._clusters.takeover.dask_cluster import take_over
+from starling._clusters.takeover.dask_cluster import ClientSetting, take_over
 from starling._clusters.takeover.target import Target
 from starling._core import addresses, event_loop, open_clients, task_context, thread_context
 from starling._core.assignable import assignable_property
@@ -197,7 +197,7 @@ class Client(
             self._session = address._companion.session
         elif target and (taken := take_over(target, name, seconds(timeout), bool(secret_file or insecure))):
             self.cluster, self._owned = cast(Cluster, taken), taken._takeover
-            self._session = self._owned.session
+            self._session, self._setting = self._owned.session, ClientSetting(self)
         elif address is None and scheduler_file is None:
             if resume is not None and options.get("processes", True):
                 options["env"] = {**(options.get("env") or {}), task_context.OBSERVE_VARIABLE: "1"}

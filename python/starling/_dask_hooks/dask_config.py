@@ -40,7 +40,7 @@ def update_overrides(scheduler: Client | _Scheduler | None, has_clients: bool) -
     with _lock:
         _overrides.clear()
         _overrides.update(_TASK_METHODS if has_clients else {})
-        _overrides.update({} if scheduler is None else {"scheduler": scheduler})
+        _overrides.update({} if scheduler is None else {"scheduler": getattr(scheduler, "_setting", scheduler)})
     import_hooks.after_import("dask", _apply_overrides)
     if has_clients:
         _install_patches()

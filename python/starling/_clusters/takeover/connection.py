@@ -13,12 +13,12 @@ import sys
 import threading
 import time
 import uuid
-import warnings
 from typing import Any, Final
 
 from starling import errors
 from starling._clusters.deploy.companion import Companion, find_binary
 from starling._clusters.takeover.target import Settings, Target
+from starling._core.background_warnings import show_warning
 from starling._core.session import Session
 from starling._diagnostics import stalls, versions
 
@@ -180,11 +180,7 @@ class Takeover:
         for problem in self._status["problems"]:
             if problem not in self._warned and len(self._warned) < _WARNED_MAX:
                 self._warned.add(problem)
-                message = f"a worker of the Dask cluster does not run Starling: its node {problem}"
-                try:
-                    warnings.warn(message, stacklevel=1)
-                except UserWarning:
-                    print(message, file=sys.stderr)
+                show_warning(f"a worker of the Dask cluster does not run Starling: its node {problem}")
 
     def close(self) -> None:
         """Leaves the takeover. After the last client, it returns when the Dask cluster is as it was."""

@@ -71,3 +71,33 @@ class DaskCluster:
 
     def __repr__(self) -> str:
         return f"<Starling in {self._takeover.target.address if self._manager is None else repr(self._manager)}>"
+
+
+class ClientSetting(str):
+    """A client as the value of Dask's setting `scheduler`.
+
+    Dask's cluster managers pickle the configuration for each new worker, or write it as JSON, and get the string that
+    Dask's own client sets. Dask itself takes this for a client, because of the class's name, and computes with `get`.
+    """
+
+    _client: Any
+
+    def __new__(cls, client: object) -> ClientSetting:
+        setting = super().__new__(cls, "dask.distributed")
+        setting._client = client
+        return setting
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._client, name)
+
+    def __reduce_ex__(self, protocol: object) -> tuple[Any, ...]:
+        return str, (str(self),)
+
+    # The settings of two clients must differ, and so must that of Dask's client.
+    def __eq__(self, other: object) -> bool:
+        return self is other
+
+    def __ne__(self, other: object) -> bool:
+        return self is not other
+
+    __hash__ = str.__hash__
