@@ -22,7 +22,6 @@ from starling._core.keys import has_token
 from starling._core.lazy_exports import lazy_exports
 from starling._core.task import Task
 from starling._dask_compat import graphs
-from starling._dask_compat.graphs import Graph
 from starling._diagnostics import versions
 from starling._frames import hooks as frame_hooks
 from starling._graph import repetition
@@ -170,36 +169,12 @@ def _submit_together(
 def _submit_lowered(
     client: Client, lowered: graphs.Lowered, options: Mapping[str, Any], keeps_futures: bool, staging: Staging
 ) -> dict[Any, Future]:
+    """Submits the tasks that the keys need, and returns their futures. For `keeps_futures`, see :class:`TaskGraph`."""
+    options, wanted = with_annotations(options), dict.fromkeys(flatten([lowered.keys]))
+    client._check_task_timeout(options.get("task_timeout") or lowered.annotations.get("task_timeout") or None)
     # After fusion, the keys no longer show whether the user named a layer.
     has_named_layer = not all(map(has_token, lowered.layer_names))
-    return _submit(
-        client,
-        lowered.graph,
-        flatten([lowered.keys]),
-        lowered.annotations,
-        options,
-        keeps_futures,
-        has_named_layer,
-        lowered.expression,
-        staging,
-    )
-
-
-def _submit(
-    client: Client,
-    graph: Graph,
-    keys: Iterable[Any],
-    annotations: Mapping[str, Any],
-    options: Mapping[str, Any],
-    keeps_futures: bool,
-    has_named_layer: bool,
-    expression: Any = None,
-    staging: Staging = Staging.NONE,
-) -> dict[Any, Future]:
-    """Submits the tasks needed for `keys`, and returns their futures. For the two flags, see :class:`TaskGraph`."""
-    options = with_annotations(options)
-    client._check_task_timeout(options.get("task_timeout") or annotations.get("task_timeout") or None)
-    tasks = TaskGraph(graph, dict.fromkeys(keys), annotations, options, keeps_futures, has_named_layer)
+    tasks = TaskGraph(lowered.graph, wanted, lowered.annotations, options, keeps_futures, has_named_layer)
     target = Target(client, is_local=type(client.cluster) is LocalCluster)
     if (job := client._active_job()) is not None:
         from starling._resume.planning import ResumePlan
@@ -207,7 +182,7 @@ def _submit(
         with paused_gc():
             tasks.resume_plan = ResumePlan(job, tasks, target)
     submit = functools.partial(submit_graph, target=target, runners=_RUNNERS, added=SHUFFLE_PASSES)
-    futures = submit_in_stages(tasks, target, submit, expression, staging)
+    futures = submit_in_stages(tasks, target, submit, lowered.expression, staging)
     if tasks.resume_plan is not None:
         tasks.resume_plan.label_futures(futures)
     return futures

@@ -98,10 +98,7 @@ class Scheduler(Server):
 
     async def _after_start(self) -> None:
         while self._initial_plugins:
-            plugin = self._initial_plugins.pop(0)
-            if "start" in hooks_of(plugin):
-                await _call_maybe_async(plugin.start, self)
-            self.add_plugin(plugin)
+            self.add_plugin(await self._start_plugin(self._initial_plugins.pop(0)))
 
     async def _before_close(self) -> None:
         if not self._is_closed:
@@ -270,7 +267,7 @@ class Scheduler(Server):
         if is_idempotent and name in self.plugins:
             return
         await self._notify_plugins()
-        plugin = await self._start_plugin(pickled)
+        plugin = await self._start_plugin(serialization.loads([pickled]))
         self._store({**self._registered, name: pickled})
         self.add_plugin(plugin, name=name)
 
@@ -292,8 +289,7 @@ class Scheduler(Server):
             self._is_polling = True
             self.loop.add_callback(self._poll)
 
-    async def _start_plugin(self, pickled: bytes) -> Any:
-        plugin = serialization.loads([pickled])
+    async def _start_plugin(self, plugin: Any) -> Any:
         if "start" in hooks_of(plugin):
             await _call_maybe_async(plugin.start, self)
         return plugin
@@ -301,7 +297,7 @@ class Scheduler(Server):
     async def _restore_plugins(self) -> None:
         for name, pickled in self._registered.items():
             try:
-                self.add_plugin(await self._start_plugin(pickled), name=name)
+                self.add_plugin(await self._start_plugin(serialization.loads([pickled])), name=name)
             except Exception:
                 _logger.exception("the scheduler plugin %r cannot be started again", name)
 

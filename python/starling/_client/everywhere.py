@@ -3,9 +3,7 @@ their next task."""
 
 from __future__ import annotations
 
-import contextlib
 import functools
-import inspect
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -18,6 +16,7 @@ from starling._core.task_context import get_worker
 from starling._diagnostics import versions
 from starling._protocol import call_format, pinned_results, serialization
 from starling._protocol.call_format import PickledCall
+from starling.scheduler import _parameters_of
 
 
 def pickle_call(function: Callable[..., Any], args: Any, kwargs: Any) -> PickledCall:
@@ -27,11 +26,7 @@ def pickle_call(function: Callable[..., Any], args: Any, kwargs: Any) -> Pickled
 
 def with_worker(function: Callable[..., Any]) -> Callable[..., Any]:
     """Wraps the function so that it receives the worker, if it has a `dask_worker` parameter."""
-    # Not everything that can be called has a signature.
-    with contextlib.suppress(TypeError, ValueError):
-        if "dask_worker" in inspect.signature(function).parameters:
-            function = functools.partial(_with_worker, function)
-    return function
+    return functools.partial(_with_worker, function) if "dask_worker" in _parameters_of(function) else function
 
 
 def _with_worker(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

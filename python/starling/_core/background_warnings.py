@@ -6,9 +6,9 @@ import sys
 import warnings
 
 
-def show_warning(text: str) -> None:
+def show_warning(text: str, category: type[Warning] = RuntimeWarning) -> None:
     try:
-        warnings.warn(text, RuntimeWarning, stacklevel=1)
-    except RuntimeWarning:
-        # Warnings are configured as errors, but no caller could catch one on the reader thread.
-        print(f"RuntimeWarning: {text}", file=sys.stderr)
+        warnings.warn(text, category, stacklevel=1)
+    except category:
+        # Warnings are configured as errors, but no caller could catch one on this thread.
+        print(f"{category.__name__}: {text}", file=sys.stderr)

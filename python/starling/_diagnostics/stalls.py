@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import contextlib
 import random
-import sys
 import threading
 import time
-import warnings
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling import errors
+from starling._core.background_warnings import show_warning
 from starling._core.rpc_request import RpcRequest
 from starling._core.session import Session
 from starling._core.task import PENDING
@@ -60,7 +59,7 @@ def workers_request(session: Session, count: int, timeout: object) -> RpcRequest
 def watch(session: Session, cluster: Cluster | None = None, advice: str = "") -> None:
     """Starts warning about stalls until the session closes. `cluster` is the cluster manager, if there is one. Without
     one, `advice` may say how to get workers."""
-    _Watcher(session, cluster, _warn, advice).start()
+    _Watcher(session, cluster, lambda message: show_warning(message, errors.StallWarning), advice).start()
 
 
 def watch_for_tasks(session: Session) -> None:
@@ -71,22 +70,9 @@ def watch_for_tasks(session: Session) -> None:
         event = event_format.encode(
             {"message": f"in a task: {event_format.shorten(message)}", "categories": categories}
         )
-        _rpc(session, "topic", request={"log": {"topic": "warn", "message": event}})
+        session.rpc_in_slot("topic", request={"log": {"topic": "warn", "message": event}})
 
     _Watcher(session, None, send).start()
-
-
-def _warn(message: str) -> None:
-    try:
-        warnings.warn(message, errors.StallWarning, stacklevel=1)
-    except errors.StallWarning:
-        # The program turns warnings into exceptions, and would not see one on this thread.
-        print(f"StallWarning: {message}", file=sys.stderr)
-
-
-def _rpc(session: Session, method: str, **details: Any) -> Any:
-    # `flags=None`, because no task is blocked on this request.
-    return RpcRequest(session, method, details).send_and_wait(flags=None)
 
 
 class _Stall(NamedTuple):
@@ -135,12 +121,12 @@ class _Watcher:
     def _stalled_tasks(self) -> Iterator[_Stall]:
         if not (keys := self._sample_pending()):
             return
-        if not _rpc(self._session, "workers"):
+        if not self._session.rpc_in_slot("workers"):
             if self._cluster is None or self._cluster._scaler.policy.maximum == 0:
                 reason = f"the cluster has no worker: {self._advice()}"
                 yield _Stall(reason, f"{next(iter(keys.values()))} waits, since {reason}", self._workers_delay())
             return
-        stalls = _rpc(self._session, "stalls", tasks=list(keys))
+        stalls = self._session.rpc_in_slot("stalls", tasks=list(keys))
         self._suspects = list({stall["reason"]: stall["number"] for stall in stalls}.values())[:_SAMPLE_SIZE]
         for stall in stalls:
             subject = f"the task {stall['name']}" if stall["name"] else "a task"
@@ -177,10 +163,12 @@ class _Watcher:
         requests = list(self._session._pending_requests.values())
         for count in {request._details["count"] for request in requests if isinstance(request, WorkersWait)}:
             if self._cluster is None or self._cluster._planned_workers() < count:
-                message = f"wait_for_workers({count}) has only {len(_rpc(self._session, 'workers'))}: {self._advice()}"
+                message = (
+                    f"wait_for_workers({count}) has only {len(self._session.rpc_in_slot('workers'))}: {self._advice()}"
+                )
                 yield _Stall(message, message, self._workers_delay())
         states = set(filter(None, map(_awaited_state, requests)))
-        if states and (idle := _rpc(self._session, "is_idle")):
+        if states and (idle := self._session.rpc_in_slot("is_idle")):
             task_states, delay = "no task is running", _LIKELY_SECONDS
             outlook = "only another client, thread or actor can end this wait"
             if idle["suspended"]:

@@ -7,6 +7,7 @@ call that holds the GIL counts as a single sample.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import os
 import socket
@@ -29,8 +30,6 @@ _FRAMES_MAX: Final = 64
 """The maximum stack depth. Deeper stacks keep their innermost frames."""
 _STACKS_MAX: Final = 10_000
 """The maximum number of distinct stacks. Further samples are counted without their frames."""
-_TASK_RUNNER_MODULE: Final = "starling._worker.slot"
-"""The module that calls the functions of tasks."""
 
 RunningFunctions: TypeAlias = Mapping[int, Callable[..., Any]]
 """The function of each running task, by thread id."""
@@ -82,15 +81,14 @@ def _sample_once(functions: RunningFunctions, stacks: Stacks) -> None:
         stacks[stack] += 1
 
 
-def _frame_names(frame: FrameType | None) -> tuple[str, ...]:
+def _frame_names(innermost: FrameType | None) -> tuple[str, ...]:
     """The functions on a task's stack, each as `function (file:line)`."""
     names: list[str] = []
-    while frame and frame.f_globals.get("__name__") != _TASK_RUNNER_MODULE and len(names) < _FRAMES_MAX:
+    for frame in itertools.islice(stack_history.task_frames(innermost), _FRAMES_MAX):
         code = frame.f_code
         # Python 3.10 has no qualified names here.
         name = getattr(code, "co_qualname", code.co_name)
         names.append(f"{name} ({os.path.basename(code.co_filename)}:{frame.f_lineno})")
-        frame = frame.f_back
     return tuple(reversed(names))
 
 

@@ -34,6 +34,7 @@ _SAMPLES_MAX: Final = 20_000
 _FRAMES_MAX: Final = 100
 """The maximum stack depth. Deeper stacks keep their outermost frames in a profile."""
 _TASK_RUNNER_MODULE: Final = "starling._worker.slot"
+"""The module that calls the functions of tasks."""
 _TOKEN: Final = re.compile("-[0-9a-f]{32}$")
 
 _Stack: TypeAlias = tuple[tuple[str, str, int, int], ...]
@@ -117,12 +118,15 @@ def _running_tasks() -> Iterator[tuple[int, Any, Any, _Stack]]:
 
 
 def _stack_of(frame: FrameType | None) -> _Stack:
-    frames = []
+    lines = [(it.f_code, it.f_lineno or it.f_code.co_firstlineno) for it in task_frames(frame)]
+    return tuple((code.co_name, code.co_filename, code.co_firstlineno, line) for code, line in reversed(lines))
+
+
+def task_frames(frame: FrameType | None) -> Iterator[FrameType]:
+    """The frames of the task that is running this one, innermost first."""
     while frame is not None and frame.f_globals.get("__name__") != _TASK_RUNNER_MODULE:
-        code = frame.f_code
-        frames.append((code.co_name, code.co_filename, code.co_firstlineno, frame.f_lineno or code.co_firstlineno))
+        yield frame
         frame = frame.f_back
-    return tuple(reversed(frames))
 
 
 def answer(query: dict[str, Any], only: int | None, since: float) -> list[Any]:
