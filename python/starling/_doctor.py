@@ -91,7 +91,8 @@ def _examine_patch(key: str, patch: Patch) -> Finding:
 
 
 def _examine_engine() -> Finding:
-    from starling._frames.settings import Mode, engine_status, read_settings
+    from starling._frames.settings import engine_status
+    from starling._settings.native import Mode, read_settings
 
     try:
         mode = read_settings().mode

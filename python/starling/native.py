@@ -35,7 +35,8 @@ def explain(*collections: Any) -> str:
     >>> import dask.datasets
     >>> plan = explain(dask.datasets.timeseries().groupby("name").x.mean())
     """
-    from starling._frames.settings import Mode, engine_status, read_settings
+    from starling._frames.settings import engine_status
+    from starling._settings.native import Mode, read_settings
 
     if read_settings().mode is Mode.OFF:
         return _Text("Python: everything\n  reason: starling.native is off")

@@ -37,11 +37,12 @@ from starling._frames.run.finishing import Remainder
 from starling._frames.run.handover import is_in_client, local_result
 from starling._frames.run.loop import run_plan
 from starling._frames.run.outcomes import Done, UseTasks
-from starling._frames.settings import Mode, Settings, engine_status, read_settings
+from starling._frames.settings import engine_status
 from starling._frames.tasks.file_inspection import FileInspector
 from starling._frames.write.writing import PartlyWritten, ReadError
 from starling._graph.deferred_tasks import can_defer
 from starling._protocol.failure_kinds import FailureKind, classify
+from starling._settings.native import Mode, Settings, read_settings
 from starling.errors import ClusterLost, FutureCancelledError, NativeError, NativeWarning
 
 if TYPE_CHECKING:

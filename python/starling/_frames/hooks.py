@@ -249,7 +249,7 @@ def _should_intercept(collections: list[Any]) -> bool:
 
 
 def _is_engine_enabled() -> bool:
-    from starling._frames.settings import Mode, read_settings
+    from starling._settings.native import Mode, read_settings
 
     return read_settings().mode is not Mode.OFF
 

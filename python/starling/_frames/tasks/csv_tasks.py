@@ -20,9 +20,9 @@ from starling._dask_compat.frames import CsvRead, csv_read, csv_task_function, w
 from starling._frames.checks import pandas_quirks
 from starling._frames.checks.self_checks import find_signature_change
 from starling._frames.expressions import Expr, operation_of
-from starling._frames.settings import Mode, read_settings
 from starling._frames.tasks.file_inspection import CLIENT_FILES_MAX
 from starling._protocol.portable_functions import PortableFunction
+from starling._settings.native import Mode, read_settings
 
 _SKIPPED: Final = "S1"
 """The dtype that pandas converts fastest. With `usecols`, it would accept rows that have too many fields."""
