@@ -84,6 +84,8 @@ class Job(ProcessInterface, abc.ABC):
     """A weak reference to the cluster."""
     _list_options: Sequence[str] = ()
     """The options by which the listing finds this job, if it is not in the default queue."""
+    _list_operands: Sequence[str] = ()
+    """The same, for arguments that must come last."""
     _is_cancel_pending = False
     """True if the cancel command has failed."""
 
@@ -327,7 +329,11 @@ class Job(ProcessInterface, abc.ABC):
         return found["job_id"]
 
     def _locate(self, output: str) -> None:
-        """Directs the listing and the cancel command to the Slurm cluster that has the job."""
+        """Directs the listing and the cancel command to the Slurm cluster or PBS server that has the job."""
+        if type(self._system) is _systems.Pbs:
+            # The job's id names the server for `qdel`.
+            server = self._system.server_name(self.submit_command or "", self.job_script())
+            self._list_operands = [f"@{server}"] if server else []
         if not isinstance(self._system, _systems.Slurm):
             return
         if name := self._system.cluster_name(str(output), self.submit_command or "", self.job_script()):

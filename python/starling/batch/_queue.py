@@ -96,13 +96,16 @@ class JobQueue:
 
     def _list(self, command: tuple[str, ...]) -> dict[str, str]:
         """Runs a list command, and returns those of its jobs that are not active. Empty if it fails."""
+        jobs = {name: job for name, job in self.jobs.items() if _list_command(job) == command}
+        first = next(iter(jobs.values()))
         try:
             output = run_coroutine(lambda: _commands.run(command))
         except RuntimeError as error:
-            logger.debug("the jobs were not listed: %s", error)
-            return {}
-        jobs = {name: job for name, job in self.jobs.items() if _list_command(job) == command}
-        reasons = _end_reasons(next(iter(jobs.values())), output.splitlines())
+            if not first._system.is_empty_listing(str(error)):
+                logger.debug("the jobs were not listed: %s", error)
+                return {}
+            output = ""
+        reasons = _end_reasons(first, output.splitlines())
         numbers = {name: _job_number(str(job.job_id)) for name, job in jobs.items()}
         self._is_visible[command] |= any(number in reasons for number in numbers.values())
         if not self._is_visible[command]:
@@ -128,11 +131,12 @@ def run_coroutine(call: Callable[[], Awaitable[Any]]) -> Any:
 
 def _list_command(job: Job) -> tuple[str, ...] | None:
     command = None if job.job_id is None else job._system.list_command(getpass.getuser())
-    return None if command is None else (command[0], *job._list_options, *command[1:])
+    return None if command is None else (command[0], *job._list_options, *command[1:], *job._list_operands)
 
 
 def _has_standard_submission(job: Job) -> bool:
-    if job._overrides("start", "_submit_job", "_call", "_job_id_from_submit_output"):
+    # Another server may hide its jobs from this machine.
+    if job._list_operands or job._overrides("start", "_submit_job", "_call", "_job_id_from_submit_output"):
         return False
     return shlex.split(job.submit_command)[0] == job._system.submit_program
 

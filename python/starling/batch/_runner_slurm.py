@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import os
 from pathlib import Path
 from typing import Any, Final
 
+from starling._core import addresses
 from starling._core.durations import deadline
 from starling.batch._runner import BaseRunner, Role
 
 _SCHEDULER_SECONDS: Final = 600.0
 """How long the other tasks wait for the scheduler's file. Imports on a busy shared disk can take minutes."""
+_DIAL_SECONDS: Final = 5.0
 
 
 class WorldTooSmallException(RuntimeError):
@@ -57,12 +60,20 @@ class SLURMRunner(BaseRunner):
         return roles[self.proc_id] if self.proc_id < len(roles) else Role.worker
 
     async def get_scheduler_address(self) -> str:
+        """Waits for a file whose scheduler listens. A requeued job keeps its id, and may find its former file."""
         time_left = deadline(_SCHEDULER_SECONDS)
-        while not self.scheduler_file.exists():
+        while True:
+            problem = f"no scheduler has written {self.scheduler_file}: is it on a shared disk?"
+            with contextlib.suppress(OSError, LookupError, TypeError, ValueError, asyncio.TimeoutError):
+                address = str(json.loads(self.scheduler_file.read_text())["address"])
+                problem = f"no scheduler answers at {address}, which {self.scheduler_file} names: see the log of task 0"
+                connecting = asyncio.open_connection(*addresses.get_address_host_port(address))
+                _, writer = await asyncio.wait_for(connecting, _DIAL_SECONDS)
+                writer.close()
+                return address
             if time_left() == 0:
-                raise TimeoutError(f"no scheduler has written {self.scheduler_file}: is it on a shared disk?")
+                raise TimeoutError(problem)
             await asyncio.sleep(0.1)
-        return str(json.loads(self.scheduler_file.read_text())["address"])
 
     async def get_worker_name(self) -> int:
         return self.proc_id

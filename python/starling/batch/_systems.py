@@ -32,6 +32,10 @@ class BatchSystem:
         """Why the job in this row of the listing will not run: empty if it has finished, `None` if it is active."""
         return None
 
+    def is_empty_listing(self, error: str) -> bool:
+        """True if this message of a failed list command only says that the user has no job."""
+        return False
+
     def walltime(self, script: str) -> float:
         """The seconds of the last wall time among a script's directives. 0 stands for no limit."""
         found = re.findall(self.walltime_pattern, self.directives(script)) if self.walltime_pattern else []
@@ -95,6 +99,11 @@ class Pbs(BatchSystem):
     def list_command(self, user: str) -> list[str]:
         return ["qstat", "-u", user]
 
+    def server_name(self, submit_command: str, script: str) -> str | None:
+        """The server that has a job, if its destination has the form `QUEUE@SERVER` or `@SERVER`."""
+        destinations = re.findall(r"""\s-q\s*["']?([^\s"']+)""", f"{self.directives(script)}\n{submit_command}")
+        return (destinations[-1].partition("@")[2] or None) if destinations else None
+
     def end_reason(self, columns: Sequence[str]) -> str | None:
         # Torque lists completed jobs for some minutes.
         return "" if "C" in columns[-2:-1] else None
@@ -145,6 +154,10 @@ class Lsf(BatchSystem):
 
     def list_command(self, user: str) -> list[str]:
         return ["bjobs", "-w", "-u", user]
+
+    def is_empty_listing(self, error: str) -> bool:
+        # With LSB_BJOBS_CONSISTENT_EXIT_CODE=Y, this has the exit code 255.
+        return re.search(r"\bNo (unfinished )?job found\s*$", error) is not None
 
     def _seconds(self, text: str) -> float:
         return _sexagesimal(f"{text}:0")

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
+import getpass
+import json
 import math
 import os
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -30,6 +34,7 @@ from starling.batch import (
     _shell,
 )
 from starling.batch._job import JobContext
+from starling.batch._runner_slurm import SLURMRunner
 
 Kind = type[JobQueueCluster]
 SIZE = {"cores": 2, "memory": "4 GB"}
@@ -172,6 +177,63 @@ def test_a_job_is_listed_and_cancelled_on_its_slurm_cluster(
     queue.close()
     assert commands[1].startswith("squeue --clusters=far ")
     assert commands[2] == "scancel --clusters=far 42"
+
+
+@pytest.mark.parametrize(
+    ("options", "operand"),
+    [
+        ({"queue": "main"}, ""),
+        ({"queue": "other@far"}, " @far"),
+        ({"queue": "main", "job_extra_directives": ["-q @far.site:15001"]}, " @far.site:15001"),
+        ({"queue": "other@near", "submit_command": "qsub -q other@far"}, " @far"),
+    ],
+)
+def test_a_job_is_listed_on_its_pbs_server(
+    options: dict[str, Any], operand: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    commands = fake_commands(monkeypatch, "42.far", *["42.far ada q fit -- 1 2 4gb 00:30 Q --"] * 3)
+    queue = _queue.JobQueue()
+    queue.submit("first", job_of(PBSCluster, cancel_command="true", **options))
+    assert [queue.poll_ended() for _ in range(2)] == [{}, {}]
+    queue.close()
+    assert commands[-1] == f"qstat -u {getpass.getuser()}{operand}"
+
+
+@pytest.mark.parametrize(("message", "ended"), [("No unfinished job found", ["first"]), ("LSF is down", [])])
+def test_an_empty_listing_of_lsf_may_fail(
+    message: str, ended: list[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    for name, text in {"bsub": "echo 'Job <42> is submitted'", "bjobs": f"echo {message} >&2; exit 255"}.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{text}")
+        (tmp_path / name).chmod(0o700)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    monkeypatch.setattr(_queue, "LIST_INTERVAL_SECONDS", 0)
+    queue = _queue.JobQueue()
+    queue.submit("first", job_of(LSFCluster, cancel_command="true"))
+    assert [list(queue.poll_ended()) for _ in range(2)] == [[], ended]
+    queue.close()
+
+
+def test_a_runner_waits_for_the_file_of_a_live_scheduler(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """A requeued job finds the file of its former attempt."""
+    for name, value in {"SLURM_PROCID": "1", "SLURM_NTASKS": "3", "SLURM_JOB_ID": "7"}.items():
+        monkeypatch.setenv(name, value)
+    runner = SLURMRunner(scheduler_file=tmp_path / "scheduler.json", asynchronous=True)
+
+    def announce(listener: socket.socket) -> str:
+        address = f"tcp://127.0.0.1:{listener.getsockname()[1]}"
+        runner.scheduler_file.write_text(json.dumps({"address": address}))
+        return address
+
+    async def requeue() -> None:
+        with socket.socket() as former, socket.create_server(("127.0.0.1", 0)) as present:
+            former.bind(("127.0.0.1", 0))
+            announce(former)
+            found = asyncio.ensure_future(runner.get_scheduler_address())
+            await asyncio.sleep(0.2)
+            assert announce(present) == await found
+
+    asyncio.run(requeue())
 
 
 def test_a_job_that_no_listing_has_shown_is_not_taken_for_ended(monkeypatch: pytest.MonkeyPatch) -> None:
