@@ -81,6 +81,7 @@ def _installed_versions() -> tuple[dict[str, str], list[str]]:
     required: list[str] = []
     optional: list[str] = []
     local: list[str] = []
+    variants: list[str] = []
     seen = {DISTRIBUTION, ""}
     for distribution in metadata.distributions():
         # The first one on `sys.path` is the one that gets imported.
@@ -96,11 +97,20 @@ def _installed_versions() -> tuple[dict[str, str], list[str]]:
                 name if is_source_tree else f"{name}=={distribution.version}"
             )
         elif not origin:
-            required.append(f"{name}=={distribution.version}")
+            # A build such as 2.5.1+cpu is only in its maker's index. There, the public version selects it too.
+            version, _, label = distribution.version.partition("+")
+            required.append(f"{name}=={version}")
+            variants += [f"{name} {distribution.version}"] if label else []
         elif origin["url"].startswith("file:"):
             local.append(name)
         else:
             required.append(f"{name} @ {_direct_url(origin)}")
+    if variants:
+        warnings.warn(
+            f"workers may get other builds of {', '.join(sorted(variants))}, since the index of these is unknown: to "
+            "get the same, give a lock file as the environment",
+            stacklevel=5,
+        )
     return {"installed.txt": _lines(sorted(required)), "optional.txt": _lines(sorted(optional))}, local
 
 

@@ -62,15 +62,39 @@ def install(environment: Environment, sender: str) -> Installation:
     """Builds an environment, unless the cache has it."""
     interpreter = [os.path.realpath(sys.executable), sys.version, platform.machine(), *map(str, _PACKAGES)]
     name = hashlib.blake2b(json.dumps([environment, interpreter]).encode(), digest_size=16).hexdigest()
-    default = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "starling", "environments")
-    folder = Path(os.environ.get(_CACHE_VARIABLE) or default).absolute() / name
     try:
+        folder = Path(os.environ.get(_CACHE_VARIABLE) or _default_cache(name)).absolute() / name
         while (record := _lock_record(folder)) is None:
             _build_once(environment, folder, sender)
             _evict(folder.parent)
         return Installation(folder, json.load(record), record)
     except OSError as error:
         raise BuildError(f"{error}: name a writable folder that supports locks in {_CACHE_VARIABLE}") from None
+
+
+def _default_cache(name: str) -> Path:
+    """The cache in the home folder, unless that is read-only and lacks this entry."""
+    cache = _home_cache() / "starling" / "environments"
+    return cache if _is_writable(cache) or (cache / name / _RECORD).exists() else _temporary_cache() / "environments"
+
+
+def _home_cache() -> Path:
+    return Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"))
+
+
+def _is_writable(folder: Path) -> bool:
+    """True if files can be created in this folder, once it has been made."""
+    return os.access(next(it for it in (folder, *folder.absolute().parents) if os.path.exists(it)), os.W_OK)
+
+
+def _temporary_cache() -> Path:
+    """A folder of this user's among the temporary files. Tasks run its content, so nobody else may write to it."""
+    folder = Path(tempfile.gettempdir(), f"starling-cache-{os.getuid()}")
+    folder.mkdir(mode=0o700, exist_ok=True)
+    status = folder.lstat()
+    if folder.is_symlink() or status.st_uid != os.getuid() or status.st_mode & 0o022:
+        raise PermissionError(f"another user can write to {folder}")
+    return folder
 
 
 def _lock_record(folder: Path) -> BinaryIO | None:
@@ -190,6 +214,8 @@ def _install_available(lines: list[str], install_lines: Callable[[Sequence[str]]
 def _run(command: list[str], project: str, folder: Path) -> None:
     variables = {name: value for name, value in os.environ.items() if name not in ("VIRTUAL_ENV", "PYTHONPATH")}
     variables |= {**_UV_VARIABLES, "UV_PROJECT_ENVIRONMENT": str(folder)}
+    if "UV_CACHE_DIR" not in variables and not _is_writable(_home_cache() / "uv"):
+        variables["UV_CACHE_DIR"] = str(_temporary_cache() / "uv")
     try:
         process = subprocess.run(
             command, cwd=project, env=variables, capture_output=True, timeout=_COMMAND_SECONDS_MAX, check=False

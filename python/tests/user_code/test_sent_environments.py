@@ -305,3 +305,34 @@ def test_local_requirements_are_named(tmp_path: Path) -> None:
         environment = requirements.describe(tmp_path / "requirements.txt")
     assert all(line in str(caught[0].message) for line in local)
     assert dict(environment.files)["requirements.txt"].splitlines() == remote
+
+
+def test_a_build_from_another_index_is_requested_by_its_public_version(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    metadata = "Metadata-Version: 2.1\nName: gauge\nVersion: 2.0+cpu\n"
+    write_files(tmp_path, {"gauge-2.0+cpu.dist-info/METADATA": metadata, "gauge-2.0+cpu.dist-info/INSTALLER": "pip"})
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.warns(UserWarning, match=r"other builds of gauge 2\.0\+cpu"):
+        files = dict(requirements.describe("installed").files)
+    assert "gauge==2.0" in files["installed.txt"].splitlines()
+
+
+@pytest.mark.linux_only
+def test_a_worker_with_a_read_only_home_builds_among_its_temporary_files(
+    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("STARLING_ENVIRONMENTS", "UV_CACHE_DIR", "XDG_CACHE_HOME"):
+        monkeypatch.delenv(name, raising=False)
+    # Not even root can write there.
+    monkeypatch.setenv("HOME", "/proc/sys/kernel")
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    environment = Environment((("requirements.txt", "gauge==2.0"),))
+    installation = install(environment, "client")
+    installation.record.close()
+    assert installation.folder.is_relative_to(tmp_path)
+    assert list(installation.folder.glob("lib/*/site-packages/gauge.py"))
+
+    (tmp_path / f"starling-cache-{os.getuid()}").chmod(0o777)
+    with pytest.raises(BuildError, match="another user can write"):
+        install(environment, "client")
