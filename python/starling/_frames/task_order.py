@@ -58,6 +58,15 @@ class SortGroups(Blockwise):  # type: ignore[misc]
             return groups
 
 
+class UnnamedGroups(SortGroups):
+    """Only removes the name that the shuffle has given to groups that stay unsorted."""
+
+    @staticmethod
+    @PortableFunction
+    def operation(groups: Any, example: Any) -> Any:
+        return groups.rename(None)
+
+
 @PortableFunction
 def _sort_groups(groups: Any, dtypes: list[Dtype]) -> Any:
     index = groups.index
@@ -104,7 +113,11 @@ def lower_reduction(lower: Any, expr: Expr) -> Expr:
         return TopK(*expr.operands, "last", TOP_K_ENDS[operation_of(expr)])._lower()
     if _has_sortable_groups(expr) and may_adjust(expr, "sorted groups"):
         return SortGroups(lower(expr), expr._meta)
-    return lower(expr)
+    lowered = lower(expr)
+    is_shuffled = isinstance(expr, GroupByBase) and operation_of(lowered) == "ShuffleReduce"
+    if is_shuffled and type(expr._meta) is pd.Series and expr._meta.name is None and may_adjust(expr, "sorted groups"):
+        return UnnamedGroups(lowered, expr._meta)
+    return lowered
 
 
 def _has_sortable_groups(expr: Expr) -> bool:

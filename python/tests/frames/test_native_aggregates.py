@@ -79,6 +79,13 @@ def test_a_join_that_one_query_reads_twice_runs_once(rows):
     assert starling.explain(count).count(" JOIN ") == 1
 
 
+def test_shuffled_groups_of_an_unnamed_series_stay_unnamed(rows):
+    objects = rows.assign(k=rows.k.astype(object))
+    for groups in (rows.groupby("k", sort=False), objects.groupby("k")):
+        with dask.config.set(TASKS):
+            assert [it.name for it in dask.compute(*groups.size(split_out=2).to_delayed())] == [None, None]
+
+
 def test_reductions_of_unsigned_and_nullable_columns(rows):
     columns = [rows[dtype] for dtype in ("uint8", "UInt8", "int64[pyarrow]", "Float64", "boolean")]
     check(*(getattr(column, name)() for column in columns for name in ("sum", "max")), columns[1].mean())
