@@ -456,6 +456,9 @@ PATCHES: Final[dict[str, Patch]] = {
     ),
     "source_recorder": Patch("sys:meta_path", "records the user's modules as they are imported", applied_by="_code"),
     "observer": Patch("builtins:open", "reports the files that a job with a journal touches", applied_by="_resume"),
+    "dask_array_rechunk": Patch(
+        "sys:meta_path", "replaces the method `p2p` in the package dask-array", applied_by="_shuffle"
+    ),
     "zarr_setters": Patch(
         "sys:meta_path", "notes the tasks of resumable jobs that write to Zarr arrays themselves", applied_by="_resume"
     ),

@@ -10,7 +10,7 @@ import math
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from starling._dask_compat import import_hooks, patching, releases
+from starling._dask_compat import dask_array, import_hooks, patching, releases
 from starling._shuffle import p2p
 
 if TYPE_CHECKING:
@@ -50,6 +50,7 @@ def _install() -> None:
     """Wraps the functions, now or when their packages are imported."""
     patching.attach_all(p2p.WRAPPERS | _WRAPPERS, lambda: _has_clients)
     import_hooks.after_import("dask.dataframe", _attach_to_frames)
+    dask_array.replace_p2p_while(lambda: _has_clients)
 
 
 @functools.cache

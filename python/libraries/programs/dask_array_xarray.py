@@ -1,0 +1,20 @@
+"""dask-array as xarray's chunk manager: reductions, both methods of rechunking, persist and Zarr."""
+
+import dask_array.xarray
+import numpy as np
+import xarray as xr
+from dask.distributed import Client
+
+if __name__ == "__main__":
+    dask_array.xarray.register()
+    values = np.arange(24_000.0).reshape(240, 100)
+    ds = xr.Dataset({"v": (("t", "x"), values)}).chunk(t=20)
+    assert type(ds.v.data).__module__.startswith("dask_array")
+    with Client(n_workers=2, threads_per_worker=1, dashboard_address=None) as client:
+        assert np.allclose(ds.v.mean("t").compute(), values.mean(0))
+        for method in (None, "tasks", "p2p"):
+            assert np.array_equal(ds.v.data.rechunk((240, 10), method=method).compute(), values)
+        assert float((ds.persist().v + 1).sum()) == (values + 1).sum()
+        assert float(client.compute(ds.v.sum()).result()) == values.sum()
+        ds.to_zarr("out.zarr", consolidated=False)
+        assert np.array_equal(xr.open_zarr("out.zarr", consolidated=False).v, values)
