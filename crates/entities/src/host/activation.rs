@@ -8,12 +8,11 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tracing::Instrument;
 
 use super::committer::{PendingRecord, Waiter};
@@ -33,8 +32,6 @@ use crate::suspicions::LOAD_PAUSE_MINUTES;
 
 /// The uncertainty of the leader's time at which a shard was assigned.
 const ASSIGNMENT_SLACK_MS: u64 = 1_000;
-/// The time after which a handler that is at an `await` counts as one that waits.
-const WAITING_AFTER: Duration = Duration::from_millis(100);
 /// The longest message of a panic that is sent to the caller, in characters.
 const PANIC_CHARS_MAX: usize = 1_000;
 
@@ -276,9 +273,8 @@ impl Runner {
         }
         let handle = async {
             run.mark_attempt().await?;
-            // A handler that blocks its thread keeps this from running.
+            // This runs at the handler's first wait. Until it is committed, an unrelated kill counts against the message.
             let excuse = async {
-                sleep(WAITING_AFTER).await;
                 run.excuse_attempt(false).await;
                 std::future::pending().await
             };
