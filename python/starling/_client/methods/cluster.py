@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import warnings
 from collections import Counter
 from collections.abc import Collection, Iterable
 from typing import Any, Final
@@ -211,6 +212,8 @@ class ClusterMethods(ClientBase):
         if not named:
             return {}
         entries = scheduler_info.describe(self._session, self.cluster)["workers"]
+        if getattr(self.cluster, "_restarts_workers", False):
+            warnings.warn("inside a Dask cluster, retired workers start again: call the cluster's scale", stacklevel=3)
         self._session.rpc("retire_workers", workers=named)
         return {it["address"]: entries.get(it["address"], it) for it in addresses.select(all_workers, named)}
 

@@ -41,8 +41,6 @@ _RETRY_SECONDS: Final = 0.5
 _DRAIN_SECONDS: Final = 75.0
 """How long the companion of a program that has died may take to hand its fire-and-forget tasks over."""
 _LEAVE_SECONDS: Final = 30.0
-_TUNNELS_MAX: Final = 64
-"""For each service. Every user of this machine can connect to the listeners."""
 
 
 def main(settings: Settings) -> None:
@@ -55,7 +53,6 @@ def main(settings: Settings) -> None:
 class _Bridge:
     def __init__(self, settings: Settings) -> None:
         self._settings, self._secret = settings, settings.secret
-        self._tunnels = dict.fromkeys(settings.listeners, 0)
         self._has_answered = settings.secret is not None
         """True once Dask's scheduler has answered. From then on, a lost connection is made again."""
         self._is_connected = False
@@ -93,17 +90,13 @@ class _Bridge:
             if await reader.readline():
                 return
         deadline = time.monotonic() + _DRAIN_SECONDS
-        while self._tunnels["scheduler"] and time.monotonic() < deadline:
+        while self._route.tunnels["scheduler"] and time.monotonic() < deadline:
             await asyncio.sleep(0.05)
 
     async def _forward(self, service: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if self._tunnels[service] >= _TUNNELS_MAX or not self._is_connected:
-            return writer.close()
-        self._tunnels[service] += 1
-        try:
+        if self._is_connected:
             await self._route.forward(service, reader, writer)
-        finally:
-            self._tunnels[service] -= 1
+        writer.close()
 
     async def _stay(self) -> None:
         """Holds the client's lease. If the scheduler has lost the takeover, as by a restart, begins it again."""

@@ -13,6 +13,7 @@ import sys
 import threading
 import time
 import uuid
+from collections.abc import Callable
 from typing import Any, Final
 
 from starling import errors
@@ -25,6 +26,7 @@ from starling._diagnostics import stalls, versions
 LEASE_SECONDS = 60.0
 """How long a takeover waits for a client that has vanished. A companion waits as long for its scheduler."""
 _CONNECT_SECONDS_MAX: Final = 30.0
+_BRIDGE_SECONDS: Final = 60.0
 _EXIT_SECONDS: Final = 40.0
 _RESTART_SECONDS: Final = 0.5
 _WARNED_MAX: Final = 100
@@ -54,7 +56,7 @@ class Takeover:
         self.companion: Companion | None = None
         self._status: dict[str, Any] = {}
         self._changed = threading.Condition()
-        self._is_closed = False
+        self._is_closed, self._pid = False, os.getpid()
         self._warned: set[str] = set()
         # This process owns the listeners, so that a new bridge has the same ports.
         self._listeners = {service: socket.create_server(("127.0.0.1", 0)) for service in ("scheduler", "dashboard")}
@@ -87,9 +89,9 @@ class Takeover:
         return int(self._listeners[service].getsockname()[1])
 
     def _connect(self, name: str | None, timeout: float | None) -> None:
-        # The bridge reports by itself if nobody answers.
-        self._wait_for("secret", lambda: "secret" in self._status, None)
-        if not self._wait_for("chunks", lambda: self._status["is_ready"], timeout):
+        # The bridge gets the time to report by itself that nobody answers.
+        is_admitted = self._wait_for("secret", lambda: "secret" in self._status, timeout and timeout + _BRIDGE_SECONDS)
+        if not is_admitted or not self._wait_for("chunks", lambda: self._status["is_ready"], timeout):
             raise TimeoutError(
                 f"Starling's scheduler has not started in the Dask cluster after {timeout} s: see the log of Dask's"
             )
@@ -110,7 +112,7 @@ class Takeover:
             companion.session, advice="call `scale` or `adapt` of the Dask cluster, unless it is starting some"
         )
 
-    def _wait_for(self, progress: str, condition: Any, timeout: float | None) -> bool:
+    def _wait_for(self, progress: str, condition: Callable[[], object], timeout: float | None) -> bool:
         """Waits for a condition on the status. False if it does not hold after `timeout` without progress."""
         with self._changed:
             while True:
@@ -186,7 +188,7 @@ class Takeover:
         """Leaves the takeover. After the last client, it returns when the Dask cluster is as it was."""
         with self._changed:
             was_closed, self._is_closed = self._is_closed, True
-        if was_closed:
+        if was_closed or os.getpid() != self._pid:
             return
         try:
             if self.companion is not None:

@@ -30,6 +30,7 @@ class DaskCluster:
     # What a client reads of Starling's own clusters.
     _runs_in_threads = False
     _started = None
+    _restarts_workers = True
 
     def __init__(self, takeover: Takeover) -> None:
         self._takeover, self._manager = takeover, takeover.target.cluster

@@ -11,6 +11,7 @@ import http.client
 import json
 import os
 import socket
+import subprocess
 import sys
 import threading
 from pathlib import Path
@@ -25,6 +26,18 @@ _START_SECONDS: Final = 60.0
 _REQUEST_SECONDS: Final = 10.0
 _INTERVAL_SECONDS: Final = 0.25
 _INTERVAL_SECONDS_PER_WORKER: Final = 0.01
+_GUARD: Final = """
+import sys
+sys.path[:] = filter(None, sys.path)
+import os, signal
+for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
+    signal.signal(number, signal.SIG_IGN)
+sys.stdin.buffer.read()
+try:
+    os.kill(int(sys.argv[1]), signal.SIGKILL)
+except ProcessLookupError:
+    pass
+"""
 
 
 def main(folder: str, host: str, port: str) -> None:
@@ -39,11 +52,23 @@ def main(folder: str, host: str, port: str) -> None:
     options = [f"--host={host}", f"--port={port}", f"--secret-file={secret_file}", "--dashboard-address=127.0.0.1:0"]
     had_folder = os.path.isdir(f"/tmp/starling-clusters-{os.geteuid()}")
     try:
-        with contextlib.closing(Companion(["--workers=0", *options], _START_SECONDS, environment)) as companion:
+        companion = Companion(["--workers=0", *options], _START_SECONDS, environment)
+        with _start_guard(companion):
             _unpublish_secret(companion.hello["hosted"]["secret_file"], had_folder)
             _Reporter(companion.session).run()
     except (OSError, errors.StarlingError) as error:
         sys.exit(f"error: {error}")
+
+
+def _start_guard(companion: Companion) -> subprocess.Popen[bytes]:
+    """Starts a process that kills the companion when its input closes, as it does however this process ends.
+
+    A companion whose socket closes tells its clients that the cluster was shut down, and their jobs fail. After a kill
+    they wait for the next scheduler. So the guard keeps that socket open.
+    """
+    command = [sys.executable, "-S", "-c", _GUARD, str(companion._process.pid), "starling-guard"]
+    descriptors = [companion.connection.fileno()]
+    return subprocess.Popen(command, stdin=subprocess.PIPE, pass_fds=descriptors, start_new_session=True)
 
 
 def _unpublish_secret(published: str | None, had_folder: bool) -> None:
@@ -80,7 +105,7 @@ class _Reporter:
             if self._session.is_over:
                 raise errors.ClusterLost("the scheduler has ended")
             pause = _INTERVAL_SECONDS
-            with contextlib.suppress(OSError, http.client.HTTPException, errors.StarlingError):
+            with contextlib.suppress(OSError, errors.StarlingError):
                 self._send(load := self._load())
                 pause = max(pause, len(load["nodes"]) * _INTERVAL_SECONDS_PER_WORKER)
 
@@ -118,9 +143,11 @@ class _Reporter:
 
     def _surplus(self) -> set[str]:
         """The names of the workers that the scheduler can spare. Only the dashboard has them."""
-        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self._dashboard_port, _REQUEST_SECONDS)) as api:
+        api = http.client.HTTPConnection("127.0.0.1", self._dashboard_port, _REQUEST_SECONDS)
+        with contextlib.closing(api), contextlib.suppress(OSError, ValueError, http.client.HTTPException):
             api.request("GET", "/api/v1/scaling", headers={"Authorization": f"Bearer {self._token}"})
             return {worker["name"] for worker in json.load(api.getresponse()).get("surplus", ())}
+        return set()
 
 
 def _port_of(address: str) -> int:

@@ -7,6 +7,7 @@ log the request and no later message, so the request has nothing secret.
 from __future__ import annotations
 
 import asyncio
+import collections
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
@@ -22,6 +23,8 @@ POLL_SECONDS: Final = 2.0
 ANSWER_SECONDS: Final = 30.0
 """A connection without an answer for this long is replaced."""
 CONNECTION_ERRORS: Final = (OSError, asyncio.TimeoutError)
+TUNNELS_MAX: Final = 64
+"""For each listener, to which strangers can connect too."""
 _CHUNK_BYTES: Final = 1 << 20
 _WINDOW_BYTES: Final = 8 << 20
 """The bound on unacknowledged data in each direction of a tunnel. Dask's connections buffer without one."""
@@ -42,6 +45,8 @@ class Route:
 
     def __init__(self, address: str, connection_args: dict[str, Any], timeout: float = ANSWER_SECONDS) -> None:
         self.address, self._connection_args, self._timeout = address, connection_args, timeout
+        self.tunnels: collections.Counter[str] = collections.Counter()
+        """The number of open tunnels to each service."""
 
     async def connect(self) -> Any:
         return await connect(self.address, timeout=self._timeout, **self._connection_args)
@@ -62,8 +67,13 @@ class Route:
 
     async def forward(self, service: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Connects a local socket to the `scheduler` or the `dashboard` of the takeover, until either end closes."""
-        with contextlib.closing(writer), contextlib.suppress(*CONNECTION_ERRORS, TakeoverError):
-            await tunnel(await self.open(service), reader, writer)
+        self.tunnels[service] += 1
+        try:
+            with contextlib.closing(writer), contextlib.suppress(*CONNECTION_ERRORS, TakeoverError):
+                if self.tunnels[service] <= TUNNELS_MAX:
+                    await tunnel(await self.open(service), reader, writer)
+        finally:
+            self.tunnels[service] -= 1
 
 
 async def ask(comm: Any, message: object, timeout: float | None = ANSWER_SECONDS) -> Any:

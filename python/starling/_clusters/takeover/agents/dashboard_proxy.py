@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from tornado.web import Application, HTTPError, RequestHandler
 
-from starling._clusters.takeover.agents.comms import first_of
+from starling._clusters.takeover.agents.comms import TUNNELS_MAX, first_of
 
 _FORWARDED_HEADERS: Final = (
     *("Accept", "Accept-Encoding", "Authorization", "Content-Type", "Cookie", "Host"),
@@ -18,13 +18,23 @@ _FORWARDED_HEADERS: Final = (
 
 
 class _Proxy(RequestHandler):  # type: ignore[misc]
-    def initialize(self, port: Callable[[], int | None]) -> None:
-        self._port = port
+    def initialize(self, port: Callable[[], int | None], places: asyncio.Semaphore) -> None:
+        self._port, self._places = port, places
 
-    async def get(self, *_: str) -> None:
+    async def get(self) -> None:
+        if self._places.locked():
+            raise HTTPError(503)
+        async with self._places:
+            await self._forward()
+
+    post = head = get
+
+    async def _forward(self) -> None:
         request = self.request
         try:
-            reader, writer = await asyncio.open_connection("127.0.0.1", self._port() or 0)
+            if (port := self._port()) is None:
+                raise ConnectionRefusedError
+            reader, writer = await asyncio.open_connection("127.0.0.1", port)
         except OSError:
             raise HTTPError(503) from None
         lines = [f"{request.method} /{str(request.uri).partition('/starling/')[2]} HTTP/1.1"]
@@ -45,11 +55,9 @@ class _Proxy(RequestHandler):  # type: ignore[misc]
         with contextlib.closing(browser), contextlib.closing(writer), contextlib.suppress(OSError):
             await first_of(copy(), wait_for_close())
 
-    post = head = get
-
 
 def mount(scheduler: Any, port: Callable[[], int | None]) -> Callable[[], None]:
     """Adds the route, and returns the function that removes it."""
-    application = Application([(r".*?/starling/.*", _Proxy, {"port": port})])
+    application = Application([(r".*?/starling/.*", _Proxy, {"port": port, "places": asyncio.Semaphore(TUNNELS_MAX)})])
     scheduler.http_application.applications.insert(0, application)
     return lambda: scheduler.http_application.applications.remove(application)

@@ -157,9 +157,9 @@ async def send_file(comm: Any, file: Any, compresses: bool) -> None:
 
     def read() -> list[Any]:
         chunk = file.read(_CHUNK_BYTES)
-        return [len(chunk), zlib.compress(chunk, 1) if compresses and chunk else chunk, compresses]
+        return [zlib.compress(chunk, 1) if compresses else chunk, compresses] if chunk else []
 
-    while (message := await asyncio.to_thread(read))[0]:
+    while message := await asyncio.to_thread(read):
         # A chunk takes minutes on a slow link, and TCP notices a dead one.
         await ask(comm, message, timeout=None)
     await ask(comm, None)
@@ -170,14 +170,15 @@ async def receive_file(comm: Any, path: str, on_chunk: Callable[[], None] = lamb
 
     def write(chunk: bytes, is_compressed: bool) -> None:
         try:
-            file.write(zlib.decompress(chunk) if is_compressed else chunk)
-            file.flush()
+            data = memoryview(zlib.decompress(chunk) if is_compressed else chunk)
+            while data:
+                data = data[file.write(data) :]
         except OSError as error:
             raise TakeoverError(f"{path} cannot be written: {error}: give Dask a larger local directory") from error
 
-    with open(f"{path}.part", "wb", buffering=_CHUNK_BYTES) as file:
+    with open(f"{path}.part", "wb", buffering=0) as file:
         while message := await comm.read():
-            await asyncio.to_thread(write, *message[1:])
+            await asyncio.to_thread(write, *message)
             await comm.write(None)
             on_chunk()
     os.chmod(file.name, 0o700)

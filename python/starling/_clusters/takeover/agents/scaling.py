@@ -20,6 +20,7 @@ from starling._clusters.takeover.agents.comms import Changes, spawn
 
 _HAND_OVER_SECONDS: Final = 240.0
 """How long a retiring node may finish its tasks. Kubernetes' operator abandons its request after 300 s."""
+_RECIPIENT_SECONDS: Final = 45.0
 _GATEWAY_SECONDS: Final = 3.0
 """How long a request of dask-gateway is held. It sends no heartbeat meanwhile, and without one the cluster is ended."""
 _CLOSE_SECONDS: Final = 30.0
@@ -58,8 +59,9 @@ class Scaling:
         self._scheduler, self._changes, self._set_target_duration = scheduler, changes, set_target_duration
         self.load: Load | None = None
         """`None` while Starling's scheduler starts."""
-        self.orders: dict[str, str] = {}
-        """By the name of a worker that is leaving: `retire` if its node should hand over, or else `stop`."""
+        self.orders: dict[str, str | None] = {}
+        """By the name of a worker that is leaving: `retire` if its node should hand over, `stop` if no other stays, and
+        `None` while it waits for the node of one that does."""
         self._retirements: dict[str, asyncio.Future[Any]] = {}
         self._worker_threads: float | None = None
         self._originals: dict[str, Any] = {}
@@ -180,7 +182,7 @@ class Scaling:
         # A SpecCluster gives names in place of addresses. Dask ignores them, and the cluster then closes the workers.
         leaving = [it for it in present if str(it.name) in wanted or (names is None and it.address in wanted)]
         is_forced = names is None and not any(worker.address in wanted for worker in leaving)
-        order = "retire"
+        order = None
         staying = {str(it.name) for it in present} - {str(it.name) for it in leaving} - self.orders.keys()
         if not staying:
             holders = [it for it in leaving if (node := self._node_of(it)) and node.outputs]
@@ -208,7 +210,15 @@ class Scaling:
             is_gone = self._scheduler.workers.get(worker.address) is not worker
             return is_gone or (self.load is not None and name not in self.load.nodes)
 
+        def can_hand_over() -> bool:
+            node = self._node_of(worker)
+            return not (node and node.outputs) or bool(self.load and self.load.nodes.keys() - self.orders.keys())
+
         try:
+            if self.orders.get(name) is None:
+                await self._changes.until(can_hand_over, _RECIPIENT_SECONDS)
+                self.orders[name] = "retire"
+                self._changes.notify()
             await self._changes.until(has_left, _HAND_OVER_SECONDS)
             return await finish([worker.address]) if finish else {}
         finally:

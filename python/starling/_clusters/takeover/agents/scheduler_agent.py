@@ -46,6 +46,8 @@ _STOP_SECONDS: Final = 10.0
 """How long the end of a takeover waits for workers."""
 _LEAVE_SECONDS: Final = 3.0
 """How long the last client waits for the cluster to become idle. Tasks that run for longer are meant to outlive it."""
+_REPORT_SECONDS: Final = 60.0
+"""After this time without a report, the last one no longer keeps a takeover without clients alive."""
 _RESTART_SECONDS: Final = 1.0
 _PROBLEMS_MAX: Final = 8
 _MEMORY_STEP_BYTES: Final = 16 << 20
@@ -79,6 +81,8 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
         self._ports: dict[str, int] = {}
         """Those of the `scheduler` and the `dashboard`, since they have first started."""
         self._reports = self._reports_at_departure = 0
+        self._seconds_without_report = 0.0
+        self._plugin_added: asyncio.Future[None] | None = None
         self._failure: str | None = None
         self._target_duration = 5.0
         self._is_ending = self._is_closing = False
@@ -113,6 +117,7 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
         while self._leases or self._may_have_tasks():
             # Leases count ticks and not time, so that a stall of this process expires none.
             await asyncio.sleep(_TICK_SECONDS)
+            self._seconds_without_report += _TICK_SECONDS
             for client in list(self._leases):
                 self._leases[client] -= _TICK_SECONDS
                 if self._leases[client] <= 0:
@@ -126,19 +131,22 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
 
     def _may_have_tasks(self) -> bool:
         load = self._scaling.load
+        if load is None or self._seconds_without_report > _REPORT_SECONDS:
+            return False
         # The first report after a departure may have been taken before it.
-        return load is not None and (load.is_busy or self._reports < self._reports_at_departure + 2)
+        return load.is_busy or self._reports < self._reports_at_departure + 2
 
     async def _end(self) -> None:
         self._is_ending = True
         self._changes.notify()
-        had_plugin = self._scheduler.worker_plugins.pop(HANDLER, None) is not None
+        self._scheduler.worker_plugins.pop(HANDLER, None)
         try:
             await self._changes.until(lambda: not self._workers, _STOP_SECONDS)
             if self._is_closing:
                 for comm in list(self._conversations):
                     comm.abort()
-            elif had_plugin:
+            elif self._plugin_added is not None:
+                await asyncio.wait([self._plugin_added], timeout=_STOP_SECONDS)
                 with contextlib.suppress(asyncio.TimeoutError):
                     await asyncio.wait_for(self._broadcast(op="plugin-remove"), _STOP_SECONDS)
         finally:
@@ -191,12 +199,12 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
             if not self._ports:
                 logger.info("Starling runs in the cluster")
                 plugin = self._scheduler.worker_plugins[HANDLER] = pickle.dumps(Loaded(self._sources, "worker_agent"))
-                spawn(self._broadcast(op="plugin-add", plugin=plugin))
+                self._plugin_added = spawn(self._broadcast(op="plugin-add", plugin=plugin))
             self._ports = report["ports"]
             self._host.tell(send=json.dumps(self._target_duration))
             self._changes.notify()
         else:
-            self._reports += 1
+            self._reports, self._seconds_without_report = self._reports + 1, 0
             nodes = {name: NodeLoad(**node) for name, node in report.pop("nodes").items()}
             self._scaling.update(Load(nodes=nodes, **report))
 
@@ -315,7 +323,7 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
         memory = nodes[name].memory if name in nodes else 0
         return {
             "takeover": self._id,
-            "order": "end" if self._is_ending else orders.get(name, "run"),
+            "order": "end" if self._is_ending else orders.get(name) or "run",
             "release": list(self._files.release),
             "secret": self._secret,
             "host": self._scheduler.ip if self._listen_host in ("0.0.0.0", "::") else self._listen_host,
