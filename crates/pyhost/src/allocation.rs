@@ -7,8 +7,8 @@ use std::path::Path;
 
 use starling_core::allocation::Allocation;
 
-/// The variables that limit the threads of OpenMP and BLAS.
-const THREAD_VARIABLES: [&str; 3] = ["OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS"];
+/// The variables that limit the threads of OpenMP, BLAS and Numba.
+const THREAD_VARIABLES: [&str; 4] = ["OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS", "NUMBA_NUM_THREADS"];
 
 /// The ids of an allocation's devices, on a worker with these.
 pub(crate) fn allocated_ids<'a>(allocation: &Allocation, worker_devices: &'a [String]) -> Vec<&'a str> {

@@ -80,6 +80,8 @@ pub(crate) enum Kind {
     Allocator = 28,
     /// Passes a process the socket on which it borrows shared memory.
     Loans = 29,
+    /// Passes a process the shared library with the kernels for blocks of arrays.
+    Kernels = 30,
     /// Passes a process the socket for events and log lines.
     Events = 32,
     /// An actor method call, both from a client and to the actor's process.
@@ -93,7 +95,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    const ALL: [Kind; 34] = [
+    const ALL: [Kind; 35] = [
         Kind::Hello,
         Kind::Submit,
         Kind::Scatter,
@@ -123,6 +125,7 @@ impl Kind {
         Kind::Order,
         Kind::Allocator,
         Kind::Loans,
+        Kind::Kernels,
         Kind::Events,
         Kind::Invoke,
         Kind::Unpin,

@@ -28,8 +28,13 @@ const BOOTSTRAP_SCRIPT: &str = "import os,sys;p=sys.path;p[:]=filter(None,p);\
     import starling.worker;starling.worker.main()";
 
 /// Dask's default environment: a fixed hash seed, and single-threaded libraries, since each core has a process.
-const ENVIRONMENT: [(&str, &str); 4] =
-    [("PYTHONHASHSEED", "6640"), ("OMP_NUM_THREADS", "1"), ("MKL_NUM_THREADS", "1"), ("OPENBLAS_NUM_THREADS", "1")];
+const ENVIRONMENT: [(&str, &str); 5] = [
+    ("PYTHONHASHSEED", "6640"),
+    ("OMP_NUM_THREADS", "1"),
+    ("MKL_NUM_THREADS", "1"),
+    ("OPENBLAS_NUM_THREADS", "1"),
+    ("NUMBA_NUM_THREADS", "1"),
+];
 
 /// An interpreter that has the package `starling`.
 #[derive(Clone, Debug)]

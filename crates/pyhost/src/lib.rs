@@ -15,6 +15,7 @@ mod events;
 mod frame;
 mod inputs;
 mod interpreter;
+mod kernels;
 #[cfg(test)]
 mod layout_tests;
 mod loans;

@@ -179,6 +179,9 @@ impl Slot {
                 self.process.worker.memory.as_deref().map_or(u64::MAX, WorkerMemory::segment_bytes_max);
             files.extend(self.process.loans.start(Arc::clone(node.store().segments()), segment_bytes_max)?);
         }
+        if !os::is_portable() {
+            files.extend(crate::kernels::library().map(|library| (Kind::Kernels, library)));
+        }
         files.push((Kind::Events, crate::events::open(node, self.process.id)?));
         let mut hello = crate::worker::describe_local_worker(node);
         hello["protocol"] = json!(PROTOCOL);

@@ -55,6 +55,7 @@ INPUTS: Final = 25
 LIFELINE: Final = 26
 ALLOCATOR: Final = 28
 LOANS: Final = 29
+KERNELS: Final = 30
 EVENTS: Final = 32
 UNPIN: Final = 41
 WARNING: Final = 48

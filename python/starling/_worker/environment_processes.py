@@ -21,6 +21,7 @@ from typing import Any, Final
 
 from starling import _os, errors
 from starling._code import uv
+from starling._core import kernel_library
 from starling._protocol import pinned_results, wire
 from starling._protocol.bundle_format import Bundle, Environment
 from starling._protocol.wire import Connection, Frame, Received
@@ -145,6 +146,8 @@ class _Child:
             self._process = _spawn(installation, child_socket, variables)
         with contextlib.suppress(OSError):
             self.connection.put(wire.HELLO, 0, json.dumps(hello).encode())
+            if kernel_library.descriptor >= 0:
+                self.connection.put(wire.KERNELS, 0, descriptor=os.dup(kernel_library.descriptor))
             self.connection.put(wire.EVENTS, 0, descriptor=events.to_node.duplicate())
             self.connection.flush()
         if not self.connection.receive():

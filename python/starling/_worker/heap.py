@@ -17,6 +17,9 @@ IDLE_SECONDS: Final = 0.25
 """The idle time after which freed memory is returned to the OS."""
 _RETAINED_BYTES: Final = 64 * 1024 * 1024
 """The most that glibc would keep by itself, once it has seen large allocations."""
+_RETAINED_BYTES_MAX: Final = 4 * _RETAINED_BYTES
+_RETAINED_DIVISOR: Final = 15
+"""A process keeps up to this share of its limit, for tasks with several blocks."""
 _LIMIT_PER_PROCESS_MIN: Final = 10**9
 """Below this limit, glibc's dynamic thresholds are kept. They cause fewer page faults than small fixed ones."""
 _M_TRIM_THRESHOLD: Final = -1
@@ -32,7 +35,8 @@ def keep_freed_memory(memory_limit: int | None, processes: int) -> None:
     )
     has_enough_memory = memory_limit is None or memory_limit >= processes * _LIMIT_PER_PROCESS_MIN
     if _IS_GLIBC and has_enough_memory and not is_tuned:
-        libc.mallopt(_M_TRIM_THRESHOLD, _RETAINED_BYTES)
+        share = _RETAINED_BYTES_MAX if memory_limit is None else memory_limit // (processes * _RETAINED_DIVISOR)
+        libc.mallopt(_M_TRIM_THRESHOLD, min(share, _RETAINED_BYTES_MAX))
         libc.mallopt(_M_MMAP_THRESHOLD, _RETAINED_BYTES // 2)
 
 

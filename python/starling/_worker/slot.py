@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from starling import errors
 from starling._code import importer
-from starling._core import open_clients, task_context, thread_context
+from starling._core import kernel_library, open_clients, task_context, thread_context
 from starling._core.session import Session
 from starling._core.task_context import functions_by_thread
 from starling._core.task_context import get_worker as get_worker
@@ -171,6 +171,8 @@ class Slot:
             to_node.open(frame.descriptor)
         elif frame.kind == wire.ALLOCATOR:
             shared_arrays.library_descriptor = frame.descriptor
+        elif frame.kind == wire.KERNELS:
+            kernel_library.receive(frame.descriptor)
         elif frame.kind == wire.LOANS:
             shared_arrays.socket_descriptor = frame.descriptor
         elif frame.kind == wire.PREFETCH:

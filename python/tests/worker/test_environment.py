@@ -15,7 +15,7 @@ from waiting import TIMEOUT_SECONDS
 
 from starling import Client, TaskError
 
-THREADS = ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS")
+THREADS = ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS", "NUMBA_NUM_THREADS")
 
 
 def run_script(script: str, folder: Path, *arguments: str) -> str:
@@ -48,7 +48,7 @@ def test_libraries_get_one_thread_unless_the_user_has_chosen(monkeypatch: pytest
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("MKL_NUM_THREADS", "3")
     with one_worker() as client:
-        assert client.gather(client.map(os.getenv, THREADS)) == ["1", "3", "1"]
+        assert client.gather(client.map(os.getenv, THREADS)) == ["1", "3", "1", "1"]
 
 
 def test_a_task_has_the_path_of_the_program_and_its_commands_do_not(

@@ -22,7 +22,7 @@ mod tests;
 
 /// The allocator as an ELF shared library, for Linux on x86-64 and AArch64. It is empty for other targets.
 #[cfg(not(is_shared_library))]
-pub const SHARED_LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/allocator.so"));
+pub const SHARED_LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/library.so"));
 
 #[cfg(is_shared_library)]
 #[panic_handler]
