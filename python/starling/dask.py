@@ -16,6 +16,7 @@ from dask.core import flatten
 from dask.delayed import delayed
 from dask.optimization import cull
 
+from starling._blocks.passes import rewrite_blocks
 from starling._core import source_changes
 from starling._core.garbage_collection import paused_gc
 from starling._core.keys import has_token
@@ -44,6 +45,7 @@ else:
     __getattr__ = lazy_exports(__name__, "starling.client", "Client", "VersionMismatch")
 
 _TRAVERSED: Final = (list, set, tuple, dict, Iterator)
+_PASSES: Final = SHUFFLE_PASSES._replace(after_splitting=(*SHUFFLE_PASSES.after_splitting, rewrite_blocks))
 
 
 def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: bool = True, **options: Any) -> Any:
@@ -175,13 +177,14 @@ def _submit_lowered(
     # After fusion, the keys no longer show whether the user named a layer.
     has_named_layer = not all(map(has_token, lowered.layer_names))
     tasks = TaskGraph(lowered.graph, wanted, lowered.annotations, options, keeps_futures, has_named_layer)
+    tasks.block_bytes = lowered.block_bytes
     target = Target(client, is_local=type(client.cluster) is LocalCluster)
     if (job := client._active_job()) is not None:
         from starling._resume.planning import ResumePlan
 
         with paused_gc():
             tasks.resume_plan = ResumePlan(job, tasks, target)
-    submit = functools.partial(submit_graph, target=target, runners=_RUNNERS, added=SHUFFLE_PASSES)
+    submit = functools.partial(submit_graph, target=target, runners=_RUNNERS, added=_PASSES)
     futures = submit_in_stages(tasks, target, submit, lowered.expression, staging)
     if tasks.resume_plan is not None:
         tasks.resume_plan.label_futures(futures)

@@ -1,4 +1,4 @@
-"""Shows which parts of a dask.dataframe program run on the SQL engine."""
+"""Shows which parts of a program run natively."""
 
 from __future__ import annotations
 
@@ -14,8 +14,18 @@ class _Text(str):
         return str(self)
 
 
+def _has_blocks(collection: Any) -> bool:
+    from dask.base import is_dask_collection
+
+    return is_dask_collection(collection) and (
+        hasattr(collection, "chunksize") or hasattr(type(collection), "chunksizes")
+    )
+
+
 def explain(*collections: Any) -> str:
-    """Explains which parts of a computation would run on the SQL engine, with their SQL, and why the rest would not.
+    """Explains which parts of a computation would run natively, and why the rest would not.
+
+    For frames it shows the SQL of the engine. For arrays and xarray objects it lists the functions of their blocks.
 
     The collections are not computed, and no client is needed. The plan depends on the `starling.native` Dask setting,
     on the installed Dask and pandas, and on whether the default client's `starling` binary includes SQL.
@@ -23,12 +33,12 @@ def explain(*collections: Any) -> str:
     Parameters
     ----------
     *collections
-        Dask DataFrames, Series or scalars that would be computed together.
+        Dask DataFrames, Series or scalars, or else Dask arrays and xarray objects, that would be computed together.
 
     Raises
     ------
     TypeError
-        An argument is not a collection of dask.dataframe.
+        An argument is no such collection.
 
     Examples
     --------
@@ -40,6 +50,10 @@ def explain(*collections: Any) -> str:
 
     if read_settings().mode is Mode.OFF:
         return _Text("Python: everything\n  reason: starling.native is off")
+    if collections and all(map(_has_blocks, collections)):
+        from starling._blocks.graph import explain as blocks
+
+        return _Text(blocks.explain(collections))
     client = open_clients.default()
     if reason := engine_status() or (client and client._session.no_sql_reason):
         return _Text(f"Python: everything\n  reason: {reason}")

@@ -16,7 +16,7 @@ from starling.errors import VersionMismatch
 if _problem := releases.why_unsupported():
     raise VersionMismatch(_problem)
 
-from dask._task_spec import Alias, DataNode, GraphNode, Task, TaskRef
+from dask._task_spec import Alias, DataNode, GraphNode, List, Task, TaskRef
 
 from starling._dask_compat.lazy_tasks import TASK_CLASSES
 from starling._dask_compat.lowered import INLINE_BYTES_MAX, Graph, Lowered, lower_graph, map_keys
@@ -33,6 +33,7 @@ __all__ = [
     "DataNode",
     "Graph",
     "GraphNode",
+    "List",
     "Lowered",
     "Task",
     "TaskRef",

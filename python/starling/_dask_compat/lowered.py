@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
@@ -24,6 +25,19 @@ class Lowered(NamedTuple):
     """The names of the layers before fusion, where known."""
     expression: Any = None
     """The optimized expression whose tasks these are, if a scheduler was given one."""
+    block_bytes: int = 0
+    """See :func:`largest_block_bytes`."""
+
+
+def largest_block_bytes(graph: Any) -> int:
+    """Of the arrays in a graph or an expression whose blocks are NumPy's, and have a known size. Otherwise 0."""
+    if not isinstance(graph, HighLevelGraph):
+        return max(map(largest_block_bytes, graph.operands), default=0) if "HLG" in type(graph).__name__ else 0
+    arrays = (layer.collection_annotations or {} for layer in graph.layers.values())
+    sizes = (
+        math.prod(it["chunksize"]) * it["dtype"].itemsize for it in arrays if it.get("chunk_type") == "numpy.ndarray"
+    )
+    return int(max((size for size in sizes if not math.isnan(size)), default=0))
 
 
 def lower_graph(dsk: Mapping[Any, Any], keys: Any) -> Lowered:
@@ -33,7 +47,7 @@ def lower_graph(dsk: Mapping[Any, Any], keys: Any) -> Lowered:
     for layer in layers.values():
         for name, value in (layer.annotations or {}).items():
             annotations.setdefault(name, {}).update({key: value(key) if callable(value) else value for key in layer})
-    return Lowered(convert_legacy_graph(dsk), keys, annotations, list(layers))
+    return Lowered(convert_legacy_graph(dsk), keys, annotations, list(layers), None, largest_block_bytes(dsk))
 
 
 def map_keys(keys: Any, function: Callable[[Any], Any]) -> Any:

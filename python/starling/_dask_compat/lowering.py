@@ -13,13 +13,14 @@ from dask.core import flatten
 from dask.highlevelgraph import HighLevelGraph
 
 from starling._dask_compat.lazy_lowering import lower_lazily
-from starling._dask_compat.lowered import Lowered, map_keys
+from starling._dask_compat.lowered import Lowered, largest_block_bytes, map_keys
 
 
 def lower_expression(expression: Any, keys: Any) -> Lowered:
     """The tasks of an optimized expression."""
     fused, keys = _fuse(expression, keys)
-    return _materialize(fused, keys)._replace(layer_names=list(_layer_names(expression)), expression=fused)
+    names, block_bytes = list(_layer_names(expression)), largest_block_bytes(expression)
+    return _materialize(fused, keys)._replace(layer_names=names, expression=fused, block_bytes=block_bytes)
 
 
 def lower_collections(collections: list[Any], optimize_graph: bool, finalize: bool) -> tuple[Lowered, list[Any]]:
@@ -50,7 +51,8 @@ def lower_collections(collections: list[Any], optimize_graph: bool, finalize: bo
         layer_names += (name for root in roots for name in _layer_names(root))
     # Only the expressions of frames describe their tasks.
     expression = lowered.expression if list(by_optimizer) == [(False, None)] else None
-    return Lowered(graph, keys, annotations, layer_names, expression), collections
+    block_bytes = max((largest_block_bytes(it) for roots in by_optimizer.values() for it in roots.values()), default=0)
+    return Lowered(graph, keys, annotations, layer_names, expression, block_bytes), collections
 
 
 def optimize_results(roots: list[Any]) -> tuple[Any, list[Any]]:

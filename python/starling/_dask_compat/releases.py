@@ -23,7 +23,7 @@ _EXPRESSIONS: Final = {
 
 def version_of(package: str) -> Version:
     """Imports the package. A build that does not know its version counts as newer than all releases."""
-    found = re.match(r"[1-9]\d*(\.\d+)+", getattr(importlib.import_module(package), "__version__", ""))
+    found = re.match(r"(?!0\.0)\d+(\.\d+)+", getattr(importlib.import_module(package), "__version__", ""))
     return tuple(map(int, found[0].split("."))) if found else (9999,)
 
 

@@ -133,7 +133,7 @@ def _compare(check: Callable[..., str | None], native: list[Any], expected: list
 
 def explain(collections: list[Any], client: Client | None) -> str:
     if not collections or not all(isinstance(item, FrameBase) for item in collections):
-        raise TypeError("explain takes frames, series and scalars of dask.dataframe")
+        raise TypeError("explain takes frames, series and scalars of dask.dataframe, or else arrays and xarray objects")
     try:
         with contextlib.nullcontext() if client else self_checks.assuming_wrappers():
             request = _result_request([item.expr for item in collections], read_settings())

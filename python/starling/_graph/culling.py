@@ -17,13 +17,13 @@ def cull_tasks(graph: TaskGraph, target: Target) -> None:
     actors = graph.options.get("actors")
     # The option may name tasks that are culled.
     graph.actors = set() if actors is None or isinstance(actors, bool) else _named_actors(graph, actors)
-    graph.nodes = _needed_nodes(graph)
+    graph.nodes = needed_nodes(graph)
     graph.outputs = set(map(graph.resolve, graph.wanted))
     if actors is True:
         graph.actors = set(graph.outputs)
 
 
-def _needed_nodes(graph: TaskGraph) -> dict[Key, GraphNode]:
+def needed_nodes(graph: TaskGraph) -> dict[Key, GraphNode]:
     nodes, existing, stack = graph.nodes, graph.existing, list(graph.wanted)
     needed: dict[Key, GraphNode] = {}
     while stack:

@@ -58,6 +58,8 @@ class TaskGraph:
     """True if the futures are returned to the user, so that later graphs may refer to them."""
     has_named_layer: bool = False
     """True if the user chose the name of a layer. Then all keys count as `ambiguous`."""
+    block_bytes: int = 0
+    """The size of the largest block of its arrays, if that is known."""
     earlier: dict[Key, Task] = dataclasses.field(default_factory=dict)
     """The tasks that earlier stages have submitted or found, and that are still needed."""
     retained: dict[Key, dict[Item, int] | None] = dataclasses.field(default_factory=dict)

@@ -15,6 +15,7 @@ from starling._protocol import call_format, function_pickles, fused_steps, seria
 from starling._protocol.call_format import PickledFunction
 from starling._protocol.fused_steps import Program
 from starling._protocol.load_hooks import may_load_slowly
+from starling._protocol.reducers import LoadsAs
 
 _CACHEABLE_BYTES_MAX: Final = 64 * 1024
 
@@ -58,8 +59,8 @@ def _preload(program: Program) -> Any:
     pieces, initial, *others = program
     if type(pieces) is not _SlowPieces:
         return program
-    loaded = _Deferred(serialization.loads, [pieces[0], *(_Deferred(bytearray, piece) for piece in pieces[1:])])
-    return [], _Deferred(operator.add, _Deferred(tuple, _Deferred(operator.getitem, loaded, 0)), initial), *others
+    loaded = LoadsAs(serialization.loads, [pieces[0], *(LoadsAs(bytearray, piece) for piece in pieces[1:])])
+    return [], LoadsAs(operator.add, LoadsAs(tuple, LoadsAs(operator.getitem, loaded, 0)), initial), *others
 
 
 def _is_immutable(value: Any) -> bool:
@@ -98,24 +99,11 @@ def _is_pickled_by_name(value: Any) -> bool:
     return found is value and (isinstance(value, (type, types.FunctionType)) or type(value.__reduce_ex__(5)) is str)
 
 
-class _Deferred:
-    """Loads as the result of a call."""
-
-    def __init__(self, function: Any, *args: Any) -> None:
-        self._call = function, args
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return self._call
-
-
 def pickle_template(steps: list[Any]) -> PickledFunction:
     """The function that runs these steps."""
     steps = [(name, sources, list(map(_preload, programs))) for name, sources, programs in steps]
-    # Workers of protocol 10 lack the function, and get this copy, which is pickled by value.
-    run = fused_steps.run_template
-    find = _Deferred(getattr, fused_steps, run.__name__, types.FunctionType(run.__code__, run.__globals__))
-    pickled = serialization.dumps_by_value(_Deferred(functools.partial, find, steps))
-    has_state = any(isinstance(program[1], _Deferred) for _, _, programs in steps for program in programs)
+    pickled = serialization.dumps_by_value(LoadsAs(functools.partial, fused_steps.run_template, steps))
+    has_state = any(isinstance(program[1], LoadsAs) for _, _, programs in steps for program in programs)
     function = PickledFunction("dask", pickled, len(pickled) <= _CACHEABLE_BYTES_MAX and not has_state)
     function.compress()
     return function

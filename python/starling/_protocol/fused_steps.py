@@ -72,7 +72,7 @@ class FusedSteps:
 def run_template(
     steps: Sequence[tuple[Any, Any, Sequence[Program]]], arguments: Sequence[Any], inputs: list[Any]
 ) -> Any:
-    """Runs one task of a template. Workers of protocol 10 get it by value, so it may use only what they have.
+    """Runs one task of a template.
 
     A step has the name in its key, the numbers of the steps whose outputs it takes, and a chain of programs, each of
     which takes the result of the one before. The first step takes `inputs`. A step's item of `arguments` is a tuple of
@@ -95,7 +95,7 @@ def run_template(
         return registers[result]
 
     outputs: dict[int, Any] = {}
-    thread, step_keys = threading.get_ident(), getattr(task_keys, "steps_by_thread", {}) if len(steps) > 1 else {}
+    thread, step_keys = threading.get_ident(), task_keys.steps_by_thread if len(steps) > 1 else {}
     for number, ((name, sources, programs), argument) in enumerate(zip(steps, arguments, strict=True)):
         index, *variables = serialization.loads(argument)[0] if type(argument) is list else argument
         if sources is not None:

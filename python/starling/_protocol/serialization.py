@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import cloudpickle
 
-from starling._protocol import array_pickles, custom_serializers, open_files
+from starling._protocol import array_pickles, custom_serializers, numba_ufuncs, open_files
 from starling._protocol.wire import Buffer
 
 PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes))
@@ -43,7 +43,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     """A cloudpickle pickler that preserves the file names of functions, for tracebacks, and supports open files."""
 
     def __init__(self, file: io.BytesIO, **options: Any) -> None:
-        reducers = {types.CodeType: _reduce_code, **open_files.reducers()}
+        reducers = {types.CodeType: _reduce_code, **open_files.reducers(), **numba_ufuncs.reducers()}
         self.dispatch_table = ChainMap(reducers, *cloudpickle.Pickler.dispatch_table.maps)
         super().__init__(file, **options)
 
@@ -95,7 +95,7 @@ def dumps(value: object, dumps_by_name: Callable[..., bytes] = pickle.dumps) -> 
     try:
         # Plain pickle is three times as fast as cloudpickle, which is needed only for code that cannot be imported.
         head = dumps_by_name(value, 5, buffer_callback=buffers.append)
-        if head.find(b"__main__") < 0 and not has_modules_by_value():
+        if head.find(b"__main__") < 0 and not has_modules_by_value() and not numba_ufuncs.may_be_in(head):
             return _pieces(head, buffers) if buffers else [head]
     except MemoryError:
         raise

@@ -4,6 +4,7 @@ python tests/dask_compat/dask_suites.py                     a selection of Dask'
 python tests/dask_compat/dask_suites.py --quick             a part of them that takes less than two minutes
 python tests/dask_compat/dask_suites.py --all               all tests of Dask's collections
 python tests/dask_compat/dask_suites.py --native [--quick]  those of frames, with even the smallest on the engine
+python tests/dask_compat/dask_suites.py --blocks            those of arrays, with fast blocks of any size
 
 STARLING_PROGRAM names the program to test, unless the package is installed with its own.
 """
@@ -51,6 +52,11 @@ FRAMES = "dask.dataframe.dask_expr.tests"
 # The test modules, and the minimum number of their computations that must run on the engine.
 NATIVE = [f"{FRAMES}.test_{name}" for name in ("collection", "groupby", "merge", "reductions", "shuffle")], 500
 NATIVE_QUICK = [f"{FRAMES}.test_reductions", f"{FRAMES}.test_merge::test_merge"], 110
+BLOCKS = (
+    "dask.array",
+    "xarray.tests.test_dask",
+    *(f"xarray.tests.test_{it}" for it in ("groupby", "rolling", "weighted")),
+)
 
 
 def main() -> int:
@@ -59,11 +65,14 @@ def main() -> int:
     modes = parser.add_mutually_exclusive_group()
     modes.add_argument("--quick", action="store_const", dest="tests", const=QUICK, default=SELECTION)
     modes.add_argument("--all", action="store_const", dest="tests", const=ALL)
+    modes.add_argument("--blocks", action="store_const", dest="tests", const=BLOCKS)
     parser.add_argument("--native", action="store_true")
     arguments, options = parser.parse_known_args()
     if arguments.native:
         arguments.tests, floor = NATIVE_QUICK if arguments.tests is QUICK else NATIVE
         options = ["-p", "native_plugin", f"--native-floor={floor}", *options]
+    elif arguments.tests is BLOCKS:
+        options = ["-p", "native_plugin", *options]
     folder = Path(__file__).parent
     paths = [str(folder), str(folder.parent), str(folder.parents[1]), os.environ.get("PYTHONPATH", "")]
     selection = ["-p", "dask_plugin", "--pyargs", *arguments.tests]

@@ -1,0 +1,1 @@
+"""Lazy blocks, and the native passes that compute them."""

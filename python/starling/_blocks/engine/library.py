@@ -1,0 +1,67 @@
+"""The library that `crates/pyhost/blocks/` builds, and the inner loops of NumPy that it calls."""
+
+from __future__ import annotations
+
+import ctypes
+import functools
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+
+from starling._blocks.decline import Declined
+from starling._core import kernel_library
+from starling._dask_compat import block_functions
+
+TYPES: Final = {
+    np.dtype(name): number
+    for number, name in enumerate(("?", "i1", "i2", "i4", "i8", "u1", "u2", "u4", "u8", "f4", "f8"))
+}
+"""The number of each dtype that the library knows. All have the machine's byte order."""
+_CAPSULE_NAME: Final = b"numpy_1.24_ufunc_call_info"
+
+
+def load() -> Any:
+    """Its functions release the GIL."""
+    if (library := _open(kernel_library.descriptor)) is None:
+        raise Declined("this process has no kernels")
+    return library
+
+
+@functools.cache
+def _open(descriptor: int) -> Any:
+    try:
+        library = ctypes.CDLL(f"/proc/self/fd/{descriptor}")
+        library.starling_run_pass.argtypes = ctypes.c_void_p, ctypes.c_size_t, ctypes.c_void_p
+        library.starling_unshuffle.argtypes = ctypes.c_void_p, ctypes.c_void_p, ctypes.c_size_t, ctypes.c_size_t
+    except (OSError, AttributeError):
+        return None
+    return library
+
+
+class _CallInfo(ctypes.Structure):
+    _fields_ = (
+        ("addresses", ctypes.c_int64 * 3),
+        ("requires_gil", ctypes.c_bool),
+        ("sets_no_flags", ctypes.c_bool),
+    )
+
+
+class Loop(NamedTuple):
+    """A ufunc for certain types."""
+
+    addresses: tuple[int, ...]
+    """Those of the function, its context, and its auxiliary data."""
+    name: str | None
+    """The name in warnings of floating-point errors. `None` if NumPy reports none."""
+    capsule: object
+    """Owns what the addresses point to."""
+
+
+@functools.cache
+def find_loop(ufunc: Any, dtypes: tuple[Any, ...]) -> Loop | None:
+    """`None` if the loop needs the GIL."""
+    capsule = block_functions.strided_loop(ufunc, dtypes)
+    signature = ctypes.PYFUNCTYPE(ctypes.POINTER(_CallInfo), ctypes.py_object, ctypes.c_char_p)
+    info = signature(("PyCapsule_GetPointer", ctypes.pythonapi))(capsule, _CAPSULE_NAME).contents
+    name = None if info.sets_no_flags else ufunc.__name__
+    return None if info.requires_gil else Loop(tuple(info.addresses), name, capsule)

@@ -1,0 +1,146 @@
+"""Builds the steps of lazy blocks. NumPy decides their types: each step first runs on the samples of its operands."""
+
+from __future__ import annotations
+
+import functools
+import math
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+import numpy as np
+from numpy.lib.stride_tricks import sliding_window_view
+
+from starling._blocks.decline import Declined, require
+from starling._blocks.engine import library
+from starling._blocks.engine.lazy import Lazy, Operation, as_block, is_plain, sample_of
+from starling._blocks.engine.passes import force, view_windows
+
+_COST_MAX: Final = 96
+"""A block that costs more is computed before the next step. That bounds a pass, and the arrays that it keeps alive."""
+_COSTS: Final = dict.fromkeys(("divide", "sqrt", "reciprocal"), 3) | dict.fromkeys(
+    """absolute add bitwise_and bitwise_or bitwise_xor clip conjugate equal fmax fmin greater greater_equal invert
+    isfinite isinf isnan less less_equal logical_and logical_not logical_or logical_xor maximum minimum multiply
+    negative not_equal positive square subtract""".split(),  # noqa: SIM905
+    1,
+)
+_OTHER_COST: Final = 16
+_CACHED_ELEMENTS_MAX: Final = 128 * 1024
+_UNKNOWN_DTYPE: Final = "the dtype is not one of real numbers or booleans"
+
+
+def apply(ufunc: Any, *arguments: Any, warns_as: str | None = None) -> Lazy:
+    """The lazy `ufunc(*arguments)`. `warns_as` replaces its name in warnings. If that is empty, it issues none."""
+    operands, shape, sample = _prepare(ufunc, arguments)
+    if moved := _below_windows(functools.partial(apply, ufunc, warns_as=warns_as), operands, sample):
+        return moved
+    dtypes = ufunc.resolve_dtypes((*(getattr(it, "dtype", type(it)) for it in operands), None))
+    require(all(dtype in library.TYPES for dtype in dtypes), _UNKNOWN_DTYPE)
+    if (loop := library.find_loop(ufunc, dtypes)) is None:
+        raise Declined("the operation needs the GIL")
+    inputs = [_convert(operand, dtype, shape) for operand, dtype in zip(operands, dtypes, strict=False)]
+    loop = loop if warns_as is None or loop.name is None else loop._replace(name=warns_as)
+    return Lazy(Operation.LOOP, inputs, shape, sample, loop, _COSTS.get(ufunc.__name__, _OTHER_COST))
+
+
+def where(condition: Any, chosen: Any, other: Any) -> Lazy:
+    operands, shape, sample = _prepare(np.where, (condition, chosen, other))
+    if moved := _below_windows(where, operands, sample):
+        return moved
+    dtypes = np.dtype(bool), sample.dtype, sample.dtype
+    inputs = [_convert(operand, dtype, shape) for operand, dtype in zip(operands, dtypes, strict=True)]
+    return Lazy(Operation.SELECT, inputs, shape, sample)
+
+
+def cast(block: Any, dtype: Any) -> Any:
+    """The lazy `block.astype(dtype, copy=False)`."""
+    block, dtype = as_block(block), np.dtype(dtype)
+    require(dtype in library.TYPES and not dtype.metadata, _UNKNOWN_DTYPE)
+    if block.dtype == dtype:
+        return block
+    require(block.dtype.kind != "f" or dtype.kind in "bf", "casts of floats to integers depend on the machine")
+    library.load()
+    sample = np.zeros_like(sample_of(block), dtype)
+    # A large block of a wider type takes longer to read than to cast again.
+    is_below = type(block) is Lazy and block.operation is Operation.WINDOWS
+    if is_below and (dtype.itemsize <= block.dtype.itemsize or block.inputs[0].size <= _CACHED_ELEMENTS_MAX):
+        return _below_windows(lambda it: cast(it, dtype), [block], sample)
+    return Lazy(Operation.CAST, (block,), block.shape, sample)
+
+
+def transpose(block: Any, axes: Sequence[int], done: dict[int, Any] | None = None) -> Any:
+    """The axes are a permutation, and may be more than the block has."""
+    if type(block) is not Lazy or block.array is not None:
+        array = block.array if type(block) is Lazy else block
+        return array[(None,) * (len(axes) - array.ndim)].transpose(axes) if array.ndim else array
+    if block.operation is Operation.WINDOWS:
+        return transpose(view_windows(block), axes)
+    done = {} if done is None else done
+    if id(block) not in done:
+        shape = (1,) * (len(axes) - block.ndim) + block.shape
+        inputs = [transpose(it, axes, done) for it in block.inputs]
+        moved = Lazy(
+            block.operation, inputs, tuple(shape[at] for at in axes), transpose(block.sample, axes), block.parameter
+        )
+        moved.cost, done[id(block)] = block.cost, moved
+    return done[id(block)]
+
+
+def windows(block: Any, lengths: tuple[int, ...], axes: tuple[int, ...]) -> Lazy:
+    """The lazy `sliding_window_view`."""
+    library.load()
+    block = as_block(block)
+    shape = sliding_window_view(np.broadcast_to(0, block.shape), lengths, axes).shape
+    grown = [max(lengths) + 1 if axis in axes else 2 for axis in range(block.ndim)]
+    whole = np.zeros_like(sample_of(block), shape=tuple(map(min, grown, block.shape)))
+    require(len(set(axes)) == len(axes), "an axis has several windows")
+    sample = sample_of(sliding_window_view(whole, lengths, axes))
+    return Lazy(Operation.WINDOWS, (block,), shape, sample, (lengths, axes))
+
+
+def _below_windows(step: Callable[..., Any], operands: Sequence[Any], sample: Any) -> Lazy | None:
+    """The windows of the step's result, if all its operands are constants or the same kind of windows."""
+    blocks = [it for it in operands if getattr(it, "ndim", 0)]
+    if not all(type(it) is Lazy and it.operation is Operation.WINDOWS for it in blocks):
+        return None
+    if len({(it.shape, it.parameter) for it in blocks}) > 1:
+        return None
+    result = step(*(it.inputs[0] if type(it) is Lazy else it for it in operands))
+    return Lazy(Operation.WINDOWS, (result,), blocks[0].shape, sample, blocks[0].parameter)
+
+
+def _prepare(function: Callable[..., Any], arguments: Sequence[Any]) -> tuple[list[Any], tuple[int, ...], Any]:
+    """The operands, the shape of the result, and its sample."""
+    library.load()
+    operands = list(map(_as_operand, arguments))
+    shapes = {getattr(it, "shape", ()) for it in operands} - {()}
+    try:
+        shape = shapes.pop() if len(shapes) == 1 else np.broadcast_shapes(*shapes)
+        with np.errstate(all="ignore"):
+            sample = function(*map(sample_of, operands))
+    except (ArithmeticError, TypeError, ValueError):
+        raise Declined("NumPy refuses the operands") from None
+    require(shape and 0 not in shape, "the block is empty, or a scalar")
+    require(sample.dtype in library.TYPES, _UNKNOWN_DTYPE)
+    return operands, shape, sample
+
+
+def _as_operand(value: Any) -> Any:
+    """A lazy block, a plain array, or a Python number, whose type depends on the other operands."""
+    if type(value) in (int, float):
+        return value
+    if type(value) is Lazy:
+        return force(value) if value.array is not None or value.cost > _COST_MAX else value
+    value = np.asarray(value) if isinstance(value, (bool, np.bool_, np.number)) else value
+    require(is_plain(value), "an operand is not a NumPy array of real numbers or booleans")
+    return value
+
+
+def _convert(operand: Any, dtype: Any, shape: tuple[int, ...]) -> Any:
+    if type(operand) not in (int, float) and operand.size == math.prod(shape) > 1:
+        return cast(operand, dtype)
+    # A step on a broadcast operand would be repeated for each copy.
+    try:
+        with np.errstate(all="raise"):
+            return np.asarray(force(operand), dtype)
+    except ArithmeticError:
+        raise Declined("an operand does not fit the dtype of the operation") from None

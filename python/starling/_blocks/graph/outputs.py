@@ -1,0 +1,60 @@
+"""How the results of a region reach other tasks.
+
+Several results are the parts of one output, which are freed together. So a small result that may live long gets a task
+that copies it, and does not keep large ones alive. The cluster gives a task the same part of all its inputs, so the
+results that one task takes get the same number.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Collection, Hashable, Mapping, Sequence
+from typing import Final
+
+from starling._blocks.graph.code import Code
+from starling._graph.graph import Key
+
+_SIZE_KEEPING: Final = frozenset(
+    (
+        *("dask.astype", "dask.broadcast_trick_inner", "dask.getter", "dask.getter_inline", "dask.getter_nofancy"),
+        *("dask.sqrt", "numpy.clip", "numpy.transpose", "numpy.ufunc", "numpy.where", "starling.read_boxes"),
+    )
+)
+_SPARE_PARTS_MAX: Final = 16
+
+
+def keeps_size(code: Code, result: int) -> bool:
+    """True if only reads and elementwise steps lead to this register."""
+    names = {it.name for it in code.extract(result)[0].instructions}
+    return all((name.startswith("operator.") and name != "operator.getitem") or name in _SIZE_KEEPING for name in names)
+
+
+def number_parts(
+    outputs: Sequence[Sequence[Key]], readers: Mapping[Key, Collection[Hashable]]
+) -> list[list[Key | None]]:
+    """For each region, its results at the positions of their numbers. `readers` has the tasks that take a part
+    itself."""
+    taken_with: dict[Hashable, list[Key]] = {}
+    for key, own in readers.items():
+        for reader in own:
+            taken_with.setdefault(reader, []).append(key)
+    region_of = {key: region for region, keys in enumerate(outputs) for key in keys}
+    numbered: list[dict[int, Key]] = [{} for _ in outputs]
+    done: set[Key] = set()
+    for first in region_of:
+        # One result of each region, among those that readers connect with this one.
+        group, stack = {}, [first]
+        while stack:
+            if (key := stack.pop()) not in done and region_of[key] not in group:
+                group[region_of[key]] = key
+                done.add(key)
+                stack += (other for reader in readers.get(key, ()) for other in taken_with.pop(reader, ()))
+        number = next(it for it in itertools.count() if not any(it in numbered[region] for region in group))
+        for region, key in group.items():
+            numbered[region][number] = key
+    # The number of parts must agree too. Regions with far fewer keep their own, and their readers get copies.
+    totals = sorted({max(parts) + 1 for parts in numbered}, reverse=True)
+    for at in range(1, len(totals)):
+        if totals[at - 1] - totals[at] <= _SPARE_PARTS_MAX:
+            totals[at] = totals[at - 1]
+    return [[parts.get(it) for it in range(min(it for it in totals if it > max(parts)))] for parts in numbered]

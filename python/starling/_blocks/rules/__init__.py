@@ -1,0 +1,1 @@
+"""The replacements of known functions. `table.py` lists them."""

@@ -1,0 +1,247 @@
+"""Rules for flox's grouped reductions, which serve xarray's `groupby` and `resample`.
+
+They run copies of flox's own functions, which call our folds in place of its engines. So flox still decides on groups,
+fill values and shapes.
+"""
+
+from __future__ import annotations
+
+import functools
+import math
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+
+from starling._blocks.decline import Declined, require
+from starling._blocks.engine import steps
+from starling._blocks.engine.folds import count_dtype_for, fold
+from starling._blocks.engine.lazy import Lazy, Partial, as_block, narrow_of, widen
+from starling._blocks.engine.passes import Fold, Groups, force
+from starling._blocks.rules.partials import Stack
+from starling._dask_compat.block_functions import find, helper_of, name_of, with_helpers
+
+_FOLDS: Final = {"len": Fold.SUM, "sum": Fold.SUM, "mean": Fold.SUM, "var": Fold.SUM, "std": Fold.SUM}
+_FOLDS.update(min=Fold.MIN, max=Fold.MAX)
+_ENGINES: Final = ("flox", "numbagg", "numpy")
+_REMEMBERED_SIZES: Final = range(1 << 14, 1 << 23)
+"""The process keeps the codes of its last labels, if they have such a size."""
+
+
+def check_aggregations(func: Any) -> list[Any]:
+    """Returns them as a list. Declines those that are not known."""
+    functions = [func] if isinstance(func, str) or callable(func) else list(func)
+    for it in functions:
+        if isinstance(it, str):
+            require(it.removeprefix("nan") in _FOLDS and it != "len", f"the aggregation is {it}")
+        else:
+            require(name_of(getattr(it, "func", it)) == "flox.var_chunk", "the aggregation is not one of flox")
+    return functions
+
+
+def chunk_reduce(
+    original: Any, block: Any, labels: Any, *, func: Any, engine: str, narrows_counts: bool = True, **options: Any
+) -> Any:
+    require(engine in _ENGINES, f"flox uses the engine {engine}")
+    functions = check_aggregations(func)
+    labels, aggregator = force(labels), _Aggregator()
+    require(type(labels) is np.ndarray and np.size(options["axis"]) == labels.ndim, "the labels have further axes")
+    replaced = tuple(map(aggregator.replace, functions))
+    block = as_block(block)
+    require(block.dtype.kind == "f" or block.dtype == np.int64, "flox's engines differ for small integers")
+    labelling = _Labelling(original)
+    copy = with_helpers(
+        original,
+        generic_aggregate=aggregator.aggregate,
+        factorize_=labelling.factorize,
+        unique=labelling.unique,
+        prepare_for_flox=lambda codes, array: (codes, array, None),
+        is_var_chunk_reduction=lambda it: (
+            it in aggregator.variances or helper_of(original, "is_var_chunk_reduction")(it)
+        ),
+    )
+    operand = force(block) if aggregator.variances or labels.ndim > 1 else _Operand(block)
+    dtypes = options.get("dtype")
+    if not narrows_counts or not isinstance(dtypes, tuple):
+        return copy(operand, labels, func=replaced, engine=engine, **options)
+    count_max = math.prod(block.shape[-labels.ndim :])
+    options["dtype"] = tuple(
+        count_dtype_for(count_max, it) if name == "nanlen" else it for name, it in zip(functions, dtypes, strict=True)
+    )
+    result = Partial(copy(operand, labels, func=replaced, engine=engine, **options))
+    items = zip(functions, result["intermediates"], dtypes, options["dtype"], strict=True)
+    result["intermediates"] = [
+        widen(it, wide) if name == "nanlen" and it.dtype == narrow else it for name, it, wide, narrow in items
+    ]
+    return result
+
+
+def expand_dims(original: Any, partial: Any) -> Any:
+    require(type(partial) is Partial, "the partial result has no lazy counts")
+    return _map_intermediates(partial, lambda it: original({"intermediates": [it]})["intermediates"][0])
+
+
+def reindex(_: Any, partial: Any, *, agg: Any, unique_groups: Any, array_type: Any) -> Any:
+    """Selects groups that the partial result has. Consecutive ones need no copy."""
+    require(array_type.name != "SPARSE_COO", "the result is sparse")
+    require(all(type(it) in (np.ndarray, Lazy) for it in partial["intermediates"]), "the result is of a variance")
+    present, wanted = partial["groups"], np.asarray(unique_groups)
+    require(present.dtype.kind == wanted.dtype.kind == "i", "the groups are not integers")
+    positions = {group: position for position, group in enumerate(present.ravel().tolist())}
+    require(len(positions) == present.shape[-1] and positions.keys() >= {*wanted.tolist()}, "a group is missing")
+    chosen = [positions[group] for group in wanted.tolist()]
+    index = slice(chosen[0], chosen[-1] + 1) if chosen == list(range(chosen[0], chosen[-1] + 1)) else chosen
+    require(all(it == it for it in agg.fill_value["intermediate"]), "flox promotes the dtype")
+    groups = np.broadcast_to(wanted, (*present.shape[:-1], len(wanted)))
+    return _map_intermediates(partial | {"groups": groups}, lambda it: it[..., index])
+
+
+def _map_intermediates(partial: Any, move: Callable[[Any], Any]) -> Partial:
+    moved = (widen(move(narrow_of(it)), it.dtype) if type(it) is Lazy else move(it) for it in partial["intermediates"])
+    return Partial(partial, intermediates=tuple(moved))
+
+
+def reduce_blockwise(original: Any, block: Any, labels: Any, **options: Any) -> Any:
+    replacement = functools.partial(chunk_reduce, find("flox.chunk_reduce"), narrows_counts=False)
+    return with_helpers(original, chunk_reduce=replacement)(block, labels, **options)
+
+
+def simple_combine(original: Any, partials: Any, *args: Any, **options: Any) -> Any:
+    def stack(nested: Any, key1: Any, key2: Any, axis: Any) -> Stack:
+        def pick(item: Any) -> Any:
+            return list(map(pick, item)) if isinstance(item, list) else item[key1][key2]
+
+        return _GroupStack(pick(nested), axis, is_lazy=not options.get("is_aggregate"))
+
+    def reindex_any(partial: Any, **keywords: Any) -> Any:
+        try:
+            return reindex(None, partial, **keywords)
+        except Declined:
+            return helper_of(original, "reindex_intermediates")(force(partial), **keywords)
+
+    return Partial(with_helpers(original, conc2=stack, reindex_intermediates=reindex_any)(partials, *args, **options))
+
+
+def aggregate(original: Any, partials: Any, *, combine: Any, **options: Any) -> Any:
+    require(name_of(getattr(combine, "func", None)) == "flox.simple_combine", "flox groups the partial results again")
+    replacement = functools.partial(simple_combine, combine.func, *combine.args, **combine.keywords)
+    return original(partials, combine=replacement, **options)
+
+
+class _GroupStack(Stack):
+    # flox ignores the warning of these functions.
+    ufuncs = Stack.ufuncs | {"numpy.nanmax": np.fmax, "numpy.nanmin": np.fmin}
+
+
+class _Operand:
+    """Stands for a block with pending steps in flox's function, which only keeps its shape."""
+
+    def __init__(self, block: Any) -> None:
+        self.block, self.shape, self.ndim = block, block.shape, block.ndim
+
+    def reshape(self, shape: tuple[int, ...], order: str = "C") -> _Operand:
+        require(shape == self.shape, "flox reshapes the block")
+        return self
+
+    def __array_function__(self, function: Any, types: Any, args: Any, kwargs: Any) -> Any:
+        require(function is np.full, "flox computes with the block")
+        return function(*args, **kwargs)
+
+
+class _Aggregator:
+    """Computes the aggregations of one block. A fold also counts, so the count needs no pass of its own."""
+
+    def __init__(self) -> None:
+        self.variances: list[Any] = []
+        self._counted: tuple[Any, Any] = None, None
+
+    def replace(self, function: Any) -> Any:
+        if isinstance(function, str):
+            return function
+        inner, keywords = getattr(function, "func", function), getattr(function, "keywords", {})
+        self.variances.append(functools.partial(with_helpers(inner, generic_aggregate=self.aggregate), **keywords))
+        return self.variances[-1]
+
+    def aggregate(
+        self,
+        codes: Any,
+        array: Any,
+        *,
+        engine: str,
+        func: str,
+        axis: int,
+        size: int,
+        fill_value: Any,
+        dtype: Any,
+        ddof: int = 0,
+    ) -> Any:
+        block = array.block if type(array) is _Operand else as_block(array)
+        require(
+            axis == -1 and codes.shape == block.shape[-1:] and codes.dtype == np.int64, "the codes have another form"
+        )
+        require(np.isscalar(fill_value) and dtype is not None, "the aggregation has no fill value or dtype")
+        name, skips_nan, dtype = func.removeprefix("nan"), func.startswith("nan"), np.dtype(dtype)
+        require(name in ("len", "sum", "min", "max") or dtype.kind == "f", "the result is not of floats")
+        groups, axes = Groups(codes, size), (block.ndim - 1,)
+        if name == "len" and self._counted[0] is array:
+            result = self._counted[1]
+        else:
+            values = block if name == "len" else steps.cast(block, np.promote_types(block.dtype, dtype))
+            result, counts = fold(values, axes, _FOLDS[name], skips_nan, count_dtype_for(len(codes), np.int64), groups)
+            self._counted = array, counts
+            if name in ("mean", "var", "std"):
+                result = _finish_moment(name, values, result, counts, groups, skips_nan, ddof)
+            elif name == "len":
+                result = counts
+            elif name != "sum" and skips_nan and result.dtype.kind == "f":
+                require(engine == "numbagg" or not np.isnan(result).any(), "flox's engines differ for groups of NaN")
+        result = result[..., 0, :].astype(dtype, copy=False)
+        if fill_value != 0 or name not in ("len", "sum"):
+            result = result.copy("K") if name == "len" else result
+            result[..., np.bincount(codes, minlength=size) == 0] = fill_value
+        return result
+
+
+def _finish_moment(name: str, block: Any, sums: Any, counts: Any, groups: Groups, skips_nan: bool, ddof: int) -> Any:
+    counts = counts if skips_nan else np.bincount(groups.codes, minlength=groups.total)
+    with np.errstate(divide="ignore", invalid="ignore"):
+        counts = counts.astype(np.int64, copy=False)
+        means = sums / counts
+        if name == "mean":
+            return means
+        deviations = steps.apply(np.subtract, block, means[..., 0, groups.codes])
+        squares, _ = fold(steps.apply(np.square, deviations), (block.ndim - 1,), Fold.SUM, skips_nan, None, groups)
+        variances = np.where(counts > ddof, squares / (counts - ddof), np.nan)
+    return np.sqrt(variances) if name == "std" else variances
+
+
+class _Codes(NamedTuple):
+    labels: Any
+    options: Any
+    expected: Any
+    factorized: Any
+    distinct: Any
+
+
+class _Labelling:
+    """Factorizes large labels once for all the blocks that share them."""
+
+    last: _Codes | None = None
+
+    def __init__(self, chunk_reduce: Any) -> None:
+        self._factorize, self._unique = helper_of(chunk_reduce, "factorize_"), helper_of(chunk_reduce, "unique")
+
+    def factorize(self, by: Any, axes: Any, *, expected_groups: Any, **options: Any) -> Any:
+        (labels,), (expected,), last = by, expected_groups, _Labelling.last
+        if labels.size not in _REMEMBERED_SIZES or labels.dtype.kind not in "iu":
+            return self._factorize(by, axes, expected_groups=expected_groups, **options)
+        key = axes, options, labels.dtype, type(expected)
+        is_same = last is not None and last.options == key and (expected is None or expected.identical(last.expected))
+        if last is None or not is_same or not np.array_equal(last.labels, labels):
+            factorized = self._factorize(by, axes, expected_groups=expected_groups, **options)
+            last = _Labelling.last = _Codes(labels.copy(), key, expected, factorized, self._unique(factorized[0]))
+        return last.factorized
+
+    def unique(self, codes: Any) -> Any:
+        last = _Labelling.last
+        return last.distinct if last is not None and last.factorized[0] is codes else self._unique(codes)

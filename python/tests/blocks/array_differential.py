@@ -1,0 +1,188 @@
+"""Runs random xarray programs with fast blocks, and compares them with Dask's synchronous scheduler.
+
+    python array_differential.py SEED COUNT [--cluster]
+
+Without `--cluster` the rewritten graphs run in this process. A program whose floats were summed in another order does
+not compare or round them afterwards, since a tie could then fall either way.
+"""
+
+import importlib.util
+import sys
+import tempfile
+import warnings
+
+import dask
+import numpy as np
+import pandas as pd
+import xarray as xr
+from block_runs import ANY_SIZE, get, load_kernels, outcomes
+
+from starling import Client
+
+STORES = [name.lower() for name in ("zarr", "netCDF4", "h5netcdf") if importlib.util.find_spec(name)]
+
+
+class Program:
+    def __init__(self, seed, folder):
+        self.rng, self.lines, self.is_exact = np.random.default_rng(seed), [], True
+        self.scope = {"np": np, "xr": xr, "reverse": reverse, **self._open(f"{folder}/{seed}")}
+
+    def pick(self, *options):
+        return options[self.rng.integers(len(options))]
+
+    def _open(self, path):
+        rng = self.rng
+        sizes = {"time": int(rng.integers(12, 70)), "y": int(rng.integers(2, 9)), "x": self.pick(3, 8, 40)}
+        coordinates = {"time": pd.date_range("2020-01-20", periods=sizes["time"], freq=self.pick("D", "5D"))}
+        coordinates |= {name: np.linspace(-60, 60, sizes[name]) for name in "yx"}
+        variables, encoding = {}, {}
+        for name in "abc":
+            values = rng.normal(self.pick(0, 20), 5, tuple(sizes.values())).round(self.pick(0, 3))
+            values = values.astype(self.pick("f4", "f4", "f8", "f8", "i2", "i8", "u1"))
+            if values.dtype.kind == "f":
+                values[rng.random(values.shape) < self.pick(0, 0.05, 0.4)] = np.nan
+                values[:, 0, 0] *= self.pick(1, np.nan)
+                packed = {"dtype": "i2", "scale_factor": self.pick(0.01, np.float32(0.5)), "_FillValue": -999}
+                encoding[name] = self.pick({}, {}, {"_FillValue": -1e9}, packed, packed | {"add_offset": 3.0})
+            variables[name] = tuple(sizes), values
+        variables["m"] = ("y", "x"), rng.integers(0, 4, (sizes["y"], sizes["x"]))
+        chunks = {"time": self.pick(1, 3, 7, 16, -1), "y": self.pick(-1, -1, 3), "x": self.pick(-1, -1, 20)}
+        data, store = xr.Dataset(variables, coordinates), self.pick(None, *STORES)
+        if store == "zarr":
+            data.chunk(chunks).to_zarr(path, encoding=encoding, consolidated=False, zarr_format=self.pick(2, 3))
+            data = xr.open_zarr(path, consolidated=False, chunks=self.pick({}, {"time": 10}))
+        elif store:
+            data.to_netcdf(path, engine=store, encoding={name: it | {"zlib": True} for name, it in encoding.items()})
+            data = xr.open_dataset(path, engine=store, chunks=chunks)
+        self.lines.append(f"# {store} {sizes} {chunks} {dict(data.dtypes)}")
+        return dict(data.chunk(chunks) if store is None else data)
+
+    def add_line(self):
+        """Adds a variable, unless xarray refuses the expression."""
+        names = [name for name, value in self.scope.items() if isinstance(value, xr.DataArray)]
+        a, b = self.pick(*names[-3:], *names), self.pick(*names)
+        if not (dims := self.scope[a].dims):
+            return
+        dim, number = self.pick(*dims), self.pick(2, 0.5, 3, -1.5)
+        fold = self.pick("sum", "mean", "mean", "max", "min", "std", "var", "count")
+        moving = [
+            *(f"{a} {self.pick('+', '-', '*')} {it}" for it in (b, b, number)),
+            f"{a} / (abs({b}) + 1.5)",
+            f"{a} ** 2",
+            f"np.{self.pick('tanh', 'cos', 'arctan')}({a} * np.float32(0.01))",
+            f"np.hypot({a}, {b})",
+            f"{a}.clip({self.pick('0', 'None, 9', '1, 4')})",
+            f"{a}.astype('f8')",
+            f"{a}.fillna({self.pick(b, 0)})",
+            f"{a}.transpose(*{dims[::-1]})",
+            f"{a}.isel({dim}={self.pick('slice(1, None)', 'slice(None, None, 2)', '0', '[1, 0]')})",
+            f"{a}.chunk({dim}={self.pick(-1, 2, 5)})",
+            f"{a}.shift({dim}=1)",
+            f"{a}.diff('{dim}')",
+            f"{a}.cumsum('{dim}')",
+            f"{a}.copy(data={a}.data.map_blocks(reverse, meta={a}.data._meta))",
+            f"xr.concat([{a}, {a} * 2], 'member')",
+            f"{a}.chunk({dim}=-1).quantile({self.pick(0.3, [0.5, 0.9])}, '{dim}').drop_vars('quantile')",
+            f"{a}.chunk({dim}=-1).median('{dim}')",
+        ]
+        comparing = [
+            f"{a}.where({b} > {number})",
+            f"xr.where({a} < {b}, {a}, {number})",
+            f"({a} > {number}).{self.pick('any', 'all', 'sum', 'mean')}('{dim}')",
+            f"{a}.fillna(0).{self.pick('argmax', 'argmin', 'idxmax')}('{self.pick(*dims[1:] or dims)}')",
+            f"{a} // 3 % 4",
+            f"np.log({a})",
+        ]
+        summing = [
+            f"{a}.{fold}('{dim}')",
+            f"{a}.{fold}({self.pick('', list(dims[1:]))})",
+            f"{a}.{self.pick('sum', 'mean', 'max', 'var')}('{dim}', skipna=False)",
+            f"{a} - {a}.mean('{dim}')",
+            f"{a}.weighted(np.cos(np.deg2rad({a}.y))).{self.pick('mean', 'sum')}({list(dims[-2:])})",
+            f"{a}.rolling({dim}={self.pick(2, 3)}, {self.pick('center=True', 'min_periods=1', '')}).{fold}()",
+            f"{a}.coarsen({dim}=2, boundary='trim').{fold}()",
+            f"{a}.groupby('time.{self.pick('month', 'dayofweek')}').{fold}()",
+            f"{a}.groupby('time.month') - {a}.groupby('time.month').mean()",
+            f"{a}.resample(time='{self.pick('MS', '10D', '3D')}').{fold}()",
+            f"{a}.groupby(m.compute()).{fold}()",
+            f"{a}.groupby(m=xr.groupers.UniqueGrouper(labels=[1, 2, 9])).{fold}()".replace(
+                ".group", ".assign_coords(m=m).group", 1
+            ),
+            f"{a}.chunk({dim}=-1).polyfit('{dim}', 1).polyfit_coefficients",
+        ]
+        options = self.pick(moving, summing, comparing if self.is_exact else moving)
+        expression, name = self.pick(*options), f"v{len(self.lines)}"
+        try:
+            value = eval(expression, self.scope)
+        except Exception:
+            return
+        if value.chunks is not None and value.size < 200_000 and len(value.__dask_graph__()) < 1500:
+            self.scope[name] = value
+            self.lines.append(f"{name} = {expression}")
+            self.is_exact &= options is not summing
+
+    def results(self):
+        names = [name for name in self.scope if name.startswith("v")]
+        chosen = [name for name in names if name == names[-1] or self.rng.random() < 0.3] or ["a"]
+        self.lines.append(f"dask.compute({', '.join(chosen)})")
+        return [self.scope[name] for name in chosen]
+
+
+def reverse(block):
+    """A function that Starling does not know."""
+    return block[::-1]
+
+
+def check(seed, folder, scheduler):
+    """Raises `AssertionError` with the program if the results differ."""
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")
+        program = Program(seed, folder)
+        for _ in range(program.rng.integers(2, 9)):
+            program.add_line()
+        collections = program.results()
+
+        def compute(scheduler):
+            try:
+                return dask.compute(*collections, scheduler=scheduler)
+            except Exception as error:
+                return error
+
+        expected = compute("sync")
+        with dask.config.set(ANY_SIZE), outcomes() as counts:
+            results = compute(scheduler)
+    try:
+        if isinstance(expected, Exception) or isinstance(results, Exception):
+            assert type(results) is type(expected), f"{results!r} instead of {expected!r}"
+            return counts
+        assert not counts.failed, counts.failed[0]
+        for ours, theirs in zip(results, expected, strict=True):
+            assert ours.dtype == theirs.dtype
+            if program.is_exact or theirs.dtype.kind != "f":
+                xr.testing.assert_identical(ours, theirs)
+            else:
+                scale = abs(theirs.values[np.isfinite(theirs.values)]).max(initial=50)
+                xr.testing.assert_allclose(ours, theirs, rtol=1e-4, atol=1e-4 * scale)
+    except AssertionError as error:
+        raise AssertionError("\n".join([f"seed {seed}:", *program.lines, str(error)[:1500]])) from None
+    return counts
+
+
+def main(first, count, *options):
+    load_kernels()
+    scheduler = Client(n_workers=2, threads_per_worker=1, set_as_default=False) if "--cluster" in options else get
+    failures = 0
+    for seed in range(int(first), int(first) + int(count)):
+        with tempfile.TemporaryDirectory() as folder:
+            try:
+                check(seed, folder, scheduler)
+            except AssertionError as error:
+                failures += 1
+                print(error, flush=True)
+        if seed % 100 == 99:
+            print(f"at seed {seed}, {failures} programs have differed", flush=True)
+    sys.exit(failures > 0)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

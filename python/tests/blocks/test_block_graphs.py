@@ -1,0 +1,213 @@
+"""Which tasks of arrays are fused, and what users see of fast blocks on a cluster."""
+
+import collections
+import operator
+import os
+import pickle
+import signal
+import time
+
+import dask
+import dask.array as da
+import numpy as np
+import pytest
+import xarray as xr
+from block_runs import ANY_SIZE, compute, get, load_kernels, outcomes
+from dask.utils import key_split
+
+import starling
+from starling import Client
+from starling._blocks.graph.outputs import number_parts
+from starling._blocks.program import run_program
+from starling._graph.splitting import selection_of
+from starling._protocol import wire
+from starling.errors import NativeError
+
+pytestmark = pytest.mark.linux_only
+VALUES = np.random.default_rng(0).normal(size=(32, 6, 5))
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _kernels():
+    load_kernels()
+
+
+class Source:
+    """Counts the reads of each instance, also through copies."""
+
+    reads = collections.Counter()  # noqa: RUF012
+
+    def __init__(self, values):
+        self.values, self.shape, self.dtype, self.ndim, self.name = (
+            values,
+            values.shape,
+            values.dtype,
+            values.ndim,
+            os.urandom(8),
+        )
+
+    def __getitem__(self, index):
+        block = self.values[index].copy()
+        Source.reads[self.name] += block.size > 0
+        return block
+
+
+def read(values=VALUES, chunks=(1, 6, 5)):
+    return da.from_array(Source(values), chunks, name=False)
+
+
+def count_tasks(*arrays):
+    """Checks the results. Returns the number of tasks that run, by their labels."""
+    for ours, theirs in zip(compute(*arrays), dask.compute(*arrays, scheduler="sync"), strict=True):
+        np.testing.assert_allclose(ours, theirs, strict=True)
+    graph = get.last
+    tasks = {key: node for key, node in graph.nodes.items() if hasattr(node, "func")}
+    return collections.Counter(
+        key_split(key) for key, it in tasks.items() if (selection_of(it) or [None])[0] not in graph.splits
+    )
+
+
+def test_the_consumers_of_a_block_run_in_its_task_and_combine_their_partial_results():
+    u, v = read(), read(VALUES + 1)
+    counts = count_tasks((u * u).mean(0), (u * v).mean(0), (v - v.mean(2, keepdims=True)).max(0))
+    assert counts["fused"] == 8
+    assert sum(counts.values()) <= 8 + 3 * 3
+
+
+def test_consumers_that_depend_on_each_other_through_other_blocks_stay_apart():
+    x = read(chunks=(4, 6, 5))
+    counts = count_tasks((x - x.mean(0)).sum((1, 2)))
+    assert "fused" not in counts
+    assert counts["array"] == 8
+
+
+def test_a_region_does_not_spread_along_an_axis_and_narrow_layers_keep_their_branches():
+    x = read()
+    assert sum(count_tasks(da.diff(x, axis=0) * 2).values()) >= 31
+    whole = read(chunks=-1)
+    assert sum(count_tasks(whole.sum(0), whole.max(1), whole.min(2)).values()) == 4
+
+
+def test_what_does_not_depend_on_the_block_is_computed_once():
+    mask = Source(VALUES[0])
+    product = read() * da.cos(da.from_array(mask, (3, 5), name=False))
+    np.testing.assert_array_equal(compute(product)[0], VALUES * np.cos(VALUES[0]))
+    assert Source.reads[mask.name] == 2
+
+
+def test_a_function_that_changes_its_input_affects_no_other_consumer():
+    def spoil(block):
+        block[...] = -1
+        return block
+
+    x = read() + 1
+    results = compute(
+        x.map_blocks(spoil, meta=VALUES[:0]), x * 2, x.sum(0), x[:, :2].map_blocks(spoil, meta=VALUES[:0])
+    )
+    np.testing.assert_array_equal(results[1], (VALUES + 1) * 2)
+    np.testing.assert_allclose(results[2], (VALUES + 1).sum(0))
+
+
+def test_the_parts_that_one_task_takes_have_one_number():
+    outputs = [["a0", "a1"], ["b1", "b2"], ["c2", "c0", "c3"]]
+    parts = number_parts(outputs, {key: {key[1]} for keys in outputs for key in keys})
+    assert {len(it) for it in parts} == {3}
+    assert [sorted(filter(None, it)) for it in parts] == list(map(sorted, outputs))
+    assert len({(key[1], number) for keys in parts for number, key in enumerate(keys) if key}) == 4
+
+
+def test_a_worker_of_an_earlier_release_runs_the_originals_and_loads_partial_results(monkeypatch):
+    x = read()
+    compute((x * x).mean(0), (x + 1).mean(0))
+    graph, results = get.last, {}
+    for position, key in enumerate(graph.order):
+        with monkeypatch.context() as patch, outcomes() as counts:
+            is_old = position >= len(graph.order) // 2
+            is_old and patch.delattr(wire, "KERNELS")
+            node = pickle.loads(pickle.dumps(graph.nodes[key]))
+            results[key] = pickle.dumps(node({it: pickle.loads(results[it]) for it in node.dependencies}))
+        assert not (is_old and counts)
+    means = [pickle.loads(results[key]) for key in graph.wanted]
+    np.testing.assert_allclose(means, [(VALUES**2).mean(0), (VALUES + 1).mean(0)])
+
+
+@pytest.mark.parametrize(
+    ("settings", "chunks", "is_applied"),
+    [
+        ({}, 200, True),
+        ({}, 20, False),
+        ({"starling.native": "off"}, 200, False),
+        ({"starling.native": "require"}, 20, False),
+    ],
+)
+def test_large_blocks_get_programs_unless_the_setting_is_off(settings, chunks, is_applied):
+    with dask.config.set(settings):
+        assert (da.ones((400, 200), chunks=chunks) + 1).sum().compute(scheduler=get) == 160_000
+    assert any(getattr(it, "func", None) is run_program for it in get.last.nodes.values()) is is_applied
+
+
+def test_explain_names_the_native_steps_and_the_others():
+    data = xr.DataArray(da.ones((800, 200), chunks=200), dims=("t", "x"))
+    text = starling.explain(
+        (data * 2)
+        .map_blocks(operator.pos)
+        .pipe(lambda it: it.copy(data=it.data.map_blocks(sorted, meta=it.data)))
+        .mean("t")
+    )
+    native, _, others = text.partition("runs as it is")
+    assert "native:\n" in native
+    assert "  mul (4)" in native
+    assert "  mean_chunk (4)" in native
+    assert "  sorted (4)" in others
+    assert "choose larger chunks" in starling.explain(da.ones(10))
+
+
+def slow_once(block, marker):
+    """The first process that gets here is killed."""
+    if marker and not os.path.exists(marker):
+        open(marker, "w").close()
+        os.kill(os.getpid(), signal.SIGKILL)
+        time.sleep(60)
+    return block
+
+
+def test_results_have_the_same_bits_with_any_workers_and_after_a_kill(client, tmp_path):
+    values = np.random.default_rng(1).normal(300, 9, (32, 200, 200)).astype("f4")
+
+    def results(scheduler, marker=""):
+        x = read(values, (1, 200, 200))
+        late = x.mean(0).map_blocks(slow_once, marker, meta=values[0])
+        return dask.compute((x * x).mean(0), x.std((0, 2)), (x - late).sum(1), scheduler=scheduler)
+
+    expected = results(get)
+    assert not np.array_equal(expected[1], results("sync")[1])
+    with Client(n_workers=1, threads_per_worker=3, processes=False, set_as_default=False) as threads:
+        for actual in results(client), results(client, str(tmp_path / "killed")), results(threads):
+            for ours, theirs in zip(actual, expected, strict=True):
+                np.testing.assert_array_equal(ours, theirs, strict=True)
+    assert (tmp_path / "killed").exists()
+
+
+def test_persisted_results_of_one_region_and_errors_reach_the_client(client):
+    x = read()
+    with dask.config.set(ANY_SIZE | {"scheduler": client}):
+        doubled, totals = dask.persist(x * 2, x.sum(1))
+        np.testing.assert_array_equal(doubled.compute(), VALUES * 2)
+        np.testing.assert_allclose((doubled.sum(1) - totals).compute(), VALUES.sum(1))
+        with pytest.raises(ValueError, match="Integers to negative integer powers"):
+            ((x.astype(int) + 9) ** da.full(5, -1)).sum().compute()
+
+
+def test_compare_reports_a_rule_that_differs(client):
+    def corrupt():
+        from starling._blocks.rules import table
+
+        table.RULES["dask.sqrt"] = table.Rule(lambda _, block: block, None)
+
+    with dask.config.set({"starling.native": "compare", "scheduler": client}):
+        x = read()
+        np.testing.assert_allclose(x.std(0).compute(), VALUES.std(0))
+        with Client(n_workers=1, threads_per_worker=1) as other:
+            other.submit(corrupt).result()
+            with pytest.raises(NativeError, match=r"dask.sqrt differs: at \(0, 0\)"):
+                x.std(0).compute(scheduler=other)

@@ -1,0 +1,277 @@
+"""The rules for flox, numbagg, Zarr and netCDF4. `check` in this folder provides these packages."""
+
+import asyncio
+import functools
+import itertools
+
+import array_differential
+import dask
+import dask.array as da
+import flox.core
+import icechunk
+import numba
+import numbagg
+import numcodecs
+import numpy as np
+import obstore
+import pandas as pd
+import pytest
+import xarray as xr
+import zarr
+from block_runs import ANY_SIZE, call, compute, get, load_kernels, observe, outcomes, random_block, random_shape
+from flox import groupby_reduce
+from test_block_rules import CASES, SEED, any_block, check_cases, check_exact, pick
+from zarr.codecs import BloscCodec, Crc32cCodec, GzipCodec, TransposeCodec, ZstdCodec
+
+import starling
+from starling._blocks import checks
+from starling._blocks.chunks import codecs, fetching
+from starling._blocks.decline import Declined
+from starling._blocks.rules.table import RULES
+
+pytestmark = pytest.mark.filterwarnings("ignore::zarr.errors.ZarrUserWarning")
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _kernels():
+    load_kernels()
+
+
+@pytest.mark.parametrize("engine", ["numpy", "flox", "numbagg"])
+def test_grouped_reductions_are_those_of_each_engine(engine):
+    # Numba compiles each of numbagg's functions for seconds.
+    names = ["sum", "mean", "max", "min", "var", "std", "count"] if engine != "numbagg" or CASES > 200 else ["mean"]
+
+    def case(rng):
+        shape = (*random_shape(rng, 1)[: rng.integers(2)], pick(rng, [1, 4]), pick(rng, [3, 12, 70]))
+        block = random_block(
+            rng, shape, pick(rng, ["f4", "f8", "f8", "i8", "i2", "?"] if len(names) > 1 else ["f4"]), specials=False
+        )
+        labels = rng.integers(-1, 6, shape[-rng.integers(1, 3) :]).astype(pick(rng, ["i8", "i8", "f8"]))
+        labels = np.sort(labels) if rng.random() < 0.5 else labels
+        if labels.dtype.kind == "f":
+            labels[labels < 0] = np.nan
+        name = pick(rng, names)
+        options = {"func": name if name == "count" else pick(rng, ["nan", "nan", ""]) + name, "engine": engine}
+        options |= pick(rng, [{}, {"expected_groups": np.array([4, 0, 9]), "fill_value": pick(rng, [np.nan, -5])}])
+        options |= pick(rng, [{}, {"method": "map-reduce"}, {"method": "cohorts"}, {"method": "blockwise"}])
+        options |= {"finalize_kwargs": {"ddof": int(rng.integers(2))}} if name in ("var", "std") else {}
+        chunks = (*shape[:-1], -1 if options.get("method") == "blockwise" else pick(rng, [1, 5]))
+
+        def reduce(scheduler):
+            with dask.config.set(ANY_SIZE):
+                return groupby_reduce(da.from_array(block, chunks), labels, **options)[0].compute(scheduler=scheduler)
+
+        ours, theirs = observe(lambda: reduce(get))[0], observe(lambda: reduce("sync"))[0]
+        if isinstance(theirs, type):
+            assert ours is theirs
+            return True
+        return np.testing.assert_allclose(
+            ours, theirs, rtol=1e-3, atol=0.02 * (block.dtype == "f4"), strict=True, err_msg=str(options)
+        )
+
+    with np.errstate(all="ignore"):
+        check_cases(case, "chunk_reduce", "aggregate")
+
+
+def test_the_rule_of_flox_takes_its_example():
+    rule = RULES["flox.chunk_reduce"]
+    args, kwargs = rule.example(flox.core.chunk_reduce, checks.example_block())
+    ours = checks.force(rule.replace(flox.core.chunk_reduce, *args, **kwargs))
+    assert checks.difference(ours, flox.core.chunk_reduce(*args, **kwargs), rule, args) is None
+
+
+def test_large_labels_are_factorized_once_and_again_when_they_differ():
+    block, labels = np.ones((2, 200, 100)), np.arange(20_000).reshape(200, 100) % 5
+    options = {"func": ("nansum",), "axis": (1, 2), "fill_value": (0,), "dtype": ("f8",), "reindex": True}
+    for shift, groups in itertools.product([0, 0, 2], [pd.RangeIndex(5), pd.RangeIndex(3), pd.Index([1, 6])]):
+        reduce = functools.partial(flox.core.chunk_reduce, block, labels + shift, expected_groups=groups, **options)
+        np.testing.assert_array_equal(checks.force(call(reduce))["intermediates"][0], reduce()["intermediates"][0])
+
+
+@pytest.mark.skipif(CASES <= 200, reason="slow: Numba compiles the original for 20 s")
+def test_numbaggs_median_keeps_its_bits():
+    def case(rng):
+        block = any_block(rng, random_shape(rng, 3), ["f4", "f8"], specials=False)
+        return check_exact(numbagg.nanmedian, block, axis=[int(rng.integers(3))], zero_sign_varies=True)
+
+    check_cases(case, "numbagg_median")
+
+
+def test_a_process_compiles_a_ufunc_of_numba_once(client):
+    @numba.vectorize(["float64(float64)"])
+    def double(value):
+        return 2 * value
+
+    def mark(block):
+        double.uses = getattr(double, "uses", 0) + 1
+        return double(block) * double.uses
+
+    uses = da.full(12, 0.5, chunks=1).map_blocks(mark, meta=np.empty(0)).compute(scheduler=client)
+    assert np.count_nonzero(uses == 1) <= 2
+
+
+def open_store(kind, path):
+    """Returns the store, and a function that gives it for reading."""
+    path.mkdir()
+    if kind == "icechunk":
+        repository = icechunk.Repository.create(icechunk.local_filesystem_storage(str(path)))
+        session = repository.writable_session("main")
+        return session.store, lambda: repository.readonly_session(snapshot_id=session.commit("data")).store
+    store = {
+        "local": lambda: zarr.storage.LocalStore(path),
+        "fsspec": lambda: zarr.storage.FsspecStore.from_url(f"file://{path}", {"auto_mkdir": True}),
+        "obstore": lambda: zarr.storage.ObjectStore(obstore.store.LocalStore(path)),
+    }[kind]()
+    return store, lambda: store
+
+
+def random_layout(rng):
+    dtype = pick(rng, ["f4", "f8", "i2", "u1", "?", "f4", ">f4", "c8"])
+    layout = {"dtype": dtype, "fill_value": pick(rng, [0, 1, np.nan if "f" in dtype else 0])}
+    layout["chunks"] = pick(rng, [(1, 9, 40), (4, 9, 40), (3, 4, 16), (20, 20, 50)])
+    if rng.random() < 0.4:
+        known = [None, numcodecs.Blosc(), numcodecs.Zstd(), numcodecs.Zlib(), numcodecs.GZip(), numcodecs.LZ4()]
+        other = pick(rng, [{}] * 8 + [{"order": "F"}, {"filters": [numcodecs.Shuffle(1)]}])
+        return layout | {"zarr_format": 2, "compressors": pick(rng, [*known, numcodecs.BZ2()])} | other
+    known = [None, BloscCodec(), ZstdCodec(), ZstdCodec(checksum=True), GzipCodec()]
+    other = [{"filters": [TransposeCodec(order=(2, 1, 0))]}, {"shards": tuple(2 * it for it in layout["chunks"])}]
+    return layout | {"compressors": pick(rng, [*known, [ZstdCodec(), Crc32cCodec()]])} | pick(rng, [{}] * 8 + other)
+
+
+@pytest.mark.parametrize("kind", ["local", "fsspec", "obstore", "icechunk"])
+def test_reads_of_zarr_give_what_zarr_python_gives(kind, tmp_path):
+    numbers = itertools.count()
+
+    def case(rng):
+        layout, (store, finish) = random_layout(rng), open_store(kind, tmp_path / str(next(numbers)))
+        layout |= (
+            {"zarr_format": 3, "compressors": "auto", "filters": None, "order": None} if kind == "icechunk" else {}
+        )
+        array = zarr.create_array(store, name="group/x", shape=(10, 9, 40), **layout)
+        array[:6] = random_block(rng, (6, 9, 40), layout["dtype"])
+        array = zarr.open_array(finish(), path="group/x", mode="r")
+        slices = [slice(None), slice(0, 4), slice(3, 8), slice(4, 99), slice(None, None, 2), 2, -1]
+        return [
+            check_exact(da.core.getter, array, tuple(pick(rng, slices) for _ in range(3))) for _ in range(4)
+        ] and None
+
+    check_cases(case, "read", factor=1 if kind == "local" else 0.1)
+
+
+def test_writes_of_zarr_leave_the_files_that_zarr_python_leaves(tmp_path):
+    numbers = itertools.count()
+
+    def case(rng):
+        layout, folders = random_layout(rng), [tmp_path / str(next(numbers)) for _ in range(2)]
+        index = (slice(*pick(rng, [(0, 10), (0, 4), (4, 10), (3, 6)])), slice(0, 9), slice(0, 40))
+        block = random_block(
+            rng, (index[0].stop - index[0].start, 9, 40), pick(rng, [layout["dtype"]] * 5 + ["f8"])
+        ).copy()
+        block[: rng.integers(5)] = layout["fill_value"]
+        options = {"region": (slice(None),) * 3, "lock": None, "return_stored": False, "load_stored": False}
+        arrays = [zarr.create_array(it, shape=(10, 9, 40), **layout) for it in folders]
+        for array in arrays:
+            array[:3] = 1
+        observe(lambda: call(da.core.load_store_chunk, block, arrays[0], index, **options))
+        observe(lambda: da.core.load_store_chunk(block, arrays[1], index, **options))
+        np.testing.assert_array_equal(arrays[0][:], arrays[1][:])
+        ours, theirs = (
+            {it.relative_to(folder): it.stat().st_size for it in folder.rglob("*") if it.is_file()}
+            for folder in folders
+        )
+        assert ours == theirs
+
+    check_cases(case, "write")
+
+
+@pytest.mark.parametrize("compressor", [None, BloscCodec(), ZstdCodec(), GzipCodec()], ids=str)
+@pytest.mark.parametrize("damage", ["cut", "empty", "other size"])
+def test_a_damaged_chunk_raises_zarr_pythons_error(compressor, damage, tmp_path):
+    array, short = (
+        zarr.create_array(tmp_path / str(n), shape=(n,), chunks=(n,), dtype="f4", compressors=compressor)
+        for n in (900, 800)
+    )
+    array[:], short[:] = np.arange(900), np.arange(800)
+    chunk = tmp_path / "900/c/0"
+    chunk.write_bytes(
+        {"cut": chunk.read_bytes()[:-9], "empty": b"", "other size": (tmp_path / "800/c/0").read_bytes()}[damage]
+    )
+    # Blosc itself reads beyond a chunk that is cut short, so only our decoder gets that.
+    if isinstance(compressor, BloscCodec) and damage != "other size":
+        with pytest.raises(Declined):
+            codecs.decode("blosc", chunk.read_bytes(), np.empty(900, "f4"))
+    else:
+        assert check_exact(da.core.getter, array, (slice(None),))
+
+
+def test_a_task_requests_its_next_chunks_ahead_up_to_a_bound(tmp_path, monkeypatch):
+    array = zarr.create_array(open_store("obstore", tmp_path / "x")[0], shape=(320, 50), chunks=(10, 50), dtype="f4")
+    array[:] = np.arange(16_000).reshape(320, 50)
+    request, in_flight = fetching._request, [0]
+
+    async def slow(store, key):
+        in_flight.append(in_flight[-1] + 1)
+        await asyncio.sleep(0.01)
+        in_flight.append(in_flight[-1] - 1)
+        return await request(store, key)
+
+    monkeypatch.setattr(fetching, "_request", slow)
+    np.testing.assert_array_equal(compute(da.from_zarr(array).max(0))[0], array[-1])
+    assert (max(in_flight), len(in_flight)) == (4, 1 + 2 * 32)
+    np.testing.assert_array_equal(call(da.core.getter, array, (slice(None),) * 2), array[:])
+    assert max(in_flight) == fetching._AHEAD_MAX + 1
+
+
+@pytest.mark.parametrize("has_libdeflate", [True, False])
+def test_reads_of_netcdf_give_what_xarray_gives(has_libdeflate, tmp_path, monkeypatch):
+    if not has_libdeflate:
+        monkeypatch.setattr(codecs, "_libdeflate", lambda: None)
+    numbers = itertools.count()
+
+    def case(rng):
+        path, engine, group = (
+            tmp_path / f"{next(numbers)}.nc",
+            pick(rng, ["netcdf4", "h5netcdf"]),
+            pick(rng, [None, "a/b"]),
+        )
+        values = random_block(rng, (9, 90, 100), pick(rng, ["f4", "f8", "i2", "u1"]), specials=False)
+        encoding = {
+            "zlib": rng.random() < 0.9,
+            "shuffle": rng.random() < 0.7,
+            "complevel": 1,
+            "fletcher32": rng.random() < 0.1,
+        }
+        encoding["chunksizes"] = pick(rng, [(2, 90, 100), (4, 64, 64)])
+        packed = {
+            "dtype": "i2",
+            "scale_factor": pick(rng, [0.1, np.float32(0.1)]),
+            "add_offset": 300,
+            "_FillValue": -99,
+        }
+        encoding |= pick(rng, [{}, packed, {"_FillValue": 1e20}]) if values.dtype.kind == "f" else {}
+        data = xr.Dataset({"v": (("t", "y", "x"), values)})
+        data.to_netcdf(
+            path, engine=engine, group=group, encoding={"v": encoding}, unlimited_dims=pick(rng, [[], ["t"]])
+        )
+        with xr.open_dataset(path, engine=engine, group=group) as plain:
+            index = {"t": pick(rng, [slice(None), slice(1, None), slice(None, None, 2)])}
+            with xr.open_dataset(path, engine=engine, group=group, chunks={}) as chunked:
+                ours = compute(chunked.v.chunk(t=pick(rng, [4, -1])).isel(index))[0]
+            np.testing.assert_array_equal(ours, plain.v.isel(index), strict=True)
+
+    check_cases(case, "read", factor=0.1)
+
+
+def test_explain_gives_the_reason_for_a_store(tmp_path):
+    array = zarr.create_array(tmp_path, shape=(400, 400), chunks=(200, 200), shards=(400, 400), dtype="f8")
+    assert "runs as it is, since the array has shards:\n  getter (4)" in starling.explain(
+        da.from_zarr(array, chunks=200) + 1
+    )
+
+
+def test_random_xarray_programs_agree_with_dask(tmp_path):
+    with xr.set_options(use_numbagg=False), outcomes() as counts:
+        for seed in range(SEED, SEED + CASES // 6):
+            array_differential.check(seed, tmp_path, get)
+    assert {"read", "operator", "mean_chunk", "chunk_reduce"} <= counts.keys()
