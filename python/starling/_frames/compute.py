@@ -19,7 +19,6 @@ from starling._dask_compat.expressions import (
     FinalizeCompute,
     FrameBase,
     InternalsChanged,
-    Repartition,
     new_collection,
 )
 from starling._diagnostics import summaries
@@ -28,7 +27,7 @@ from starling._frames.decline import Decline
 from starling._frames.explain import fallback
 from starling._frames.explain.explanation import describe
 from starling._frames.explain.summary import summarize
-from starling._frames.expressions import Expr, is_expr, ndim_of, operation_of, walk, without_gathering
+from starling._frames.expressions import Expr, in_one_partition, is_expr, operation_of, walk, without_gathering
 from starling._frames.plan.costs import CostModel
 from starling._frames.plan.planner import Plan, PlanRequest, are_independent_writes, make_optimistic_plan, make_plan
 from starling._frames.run.compare import difference, difference_of_partitions, tolerance_for
@@ -95,7 +94,7 @@ def rewrite(client: Client, collections: list[Any], options: Mapping[str, Any], 
         return [each for item in collections for each in rewrite(client, [item], options, is_persisted)]
     is_write = is_deferred and [operation_of(root) for root in roots] == ["ToParquet"]
     if not is_persisted:
-        roots = [Repartition(root, 1) if ndim_of(root) else root for root in roots]
+        roots = list(map(in_one_partition, roots))
     request = PlanRequest(roots, CostModel(settings.nbytes_min), is_write, is_persisted, may_wait=not is_default)
     with event_loop.blocking():
         remainder = _run(client, request, settings, options, is_deferred)

@@ -12,6 +12,7 @@ from starling._dask_compat.expressions import (
     FinalizeCompute,
     FrameExpr,
     FusedIO,
+    Repartition,
     optimize_until,
     would_fuse,
 )
@@ -20,6 +21,7 @@ from starling._frames.decline import require
 
 Expr: TypeAlias = Any
 
+REDUCTIONS: Final = ("Sum", "Mean", "Min", "Max", "Count", "Var", "Any", "All")
 _SAMPLING: Final = {"SortValues", "SetIndex", "SetPartition", "RepartitionSize"}
 """Operations that must compute their input to find their divisions."""
 _UNBOUNDED: Final = 2**31
@@ -89,6 +91,12 @@ def optimize_logical(roots: list[Expr], is_result: bool) -> list[Expr]:
     sequence = ExprSequence(*roots)
     optimized = optimize_until(FinalizeCompute(sequence) if is_result else sequence, "tuned-logical").operands
     return without_gathering(optimized) if is_result else list(optimized)
+
+
+def in_one_partition(expr: Expr) -> Expr:
+    """The reduction of a frame has only one, and Dask raises if it must find its divisions among mixed labels."""
+    is_whole = not ndim_of(expr) or (operation_of(expr) in REDUCTIONS and expr.frame.ndim == 2)
+    return expr if is_whole else Repartition(expr, 1)
 
 
 def without_gathering(results: list[Expr]) -> list[Expr]:

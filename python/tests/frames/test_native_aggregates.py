@@ -11,7 +11,8 @@ import starling
 from starling._frames.checks import pandas_quirks
 from starling._frames.compute import outcomes
 from starling._frames.explain import fallback
-from starling._frames.run import execution
+from starling._frames.run import deferred, execution
+from starling._frames.run.outcomes import TasksReason, UseTasks
 
 pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 
@@ -84,6 +85,22 @@ def test_shuffled_groups_of_an_unnamed_series_stay_unnamed(rows):
     for groups in (rows.groupby("k", sort=False), objects.groupby("k")):
         with dask.config.set(TASKS):
             assert [it.name for it in dask.compute(*groups.size(split_out=2).to_delayed())] == [None, None]
+
+
+def test_a_sort_that_ignores_the_index_drops_its_name(rows):
+    with dask.config.set({"starling.native": "on"}):
+        result = rows.groupby("k")[["n", "x"]].sum().sort_values(["n", "x"], ignore_index=True).compute()
+    assert result.index.names == [None]
+
+
+def test_tasks_take_over_the_reduction_of_a_frame_with_mixed_labels(client, rows, monkeypatch):
+    outcomes.clear()
+    monkeypatch.setattr(deferred, "run_plan", lambda *_: UseTasks(TasksReason.OLD_WORKERS))
+    means = rows[["n", "x"]].rename(columns={"n": 0}).mean()
+    with dask.config.set({"starling.native": "on"}):
+        found = client.compute(means).result(), *dask.compute(*means.persist().to_delayed(False))
+    assert outcomes == {"native": 2}
+    assert [it.tolist() for it in found] == [list(dask.compute(rows.n.mean(), rows.x.mean(), scheduler="sync"))] * 2
 
 
 def test_reductions_of_unsigned_and_nullable_columns(rows):

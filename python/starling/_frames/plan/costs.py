@@ -15,7 +15,7 @@ from starling._dask_compat.expressions import Elemwise, InternalsChanged, fused_
 from starling._dask_compat.frames import from_pandas_data, parquet_dataset
 from starling._dask_compat.parquet_reads import arrow_files
 from starling._frames.decline import Code, Decline, Reason, require
-from starling._frames.expressions import Expr, ndim_of, operation_of, walk
+from starling._frames.expressions import REDUCTIONS, Expr, ndim_of, operation_of, walk
 from starling._frames.plan.fragment import Fragment
 from starling._frames.plan.selectivity import estimate_selectivity
 from starling._frames.tasks.csv_tasks import csv_bytes
@@ -30,7 +30,6 @@ from starling._frames.translate.rules.csv import CsvTable, require_csv
 from starling._frames.translate.rules.csv_files import SMALL_CSV_BYTES, tasks_parse_faster
 from starling._frames.translate.rules.parquet_tasks import ParquetTasks
 from starling._frames.translate.rules.persisted import PersistedTable, persisted_futures
-from starling._frames.translate.rules.reductions import REDUCTIONS
 from starling._frames.translate.rules.resample import RESAMPLINGS
 from starling._frames.translate.translator import Translator
 from starling._frames.write.writing import WritePlan

@@ -10,12 +10,12 @@ import pandas as pd
 from starling._frames.convert import Shape
 from starling._frames.decline import Decline, require, unsupported_layout
 from starling._frames.dtypes import Kind
-from starling._frames.expressions import Expr, divisions_of, ndim_of, operation_of, walk
+from starling._frames.expressions import REDUCTIONS, Expr, divisions_of, ndim_of, operation_of, walk
 from starling._frames.translate.categories import concatenate_categories
 from starling._frames.translate.column import require_column
 from starling._frames.translate.frame import Frame, Shuffle
 from starling._frames.translate.rules.aggregates import GROUPINGS
-from starling._frames.translate.rules.reductions import REDUCTIONS, reduce_to_row, reduced_labels
+from starling._frames.translate.rules.reductions import reduce_to_row, reduced_labels
 from starling._frames.translate.rules.resample import index_frequency
 from starling._frames.translate.rules.time_parts import check_float_parts
 from starling._frames.translate.translator import PythonTable, Translator

@@ -17,9 +17,9 @@ from dask.utils import key_split
 
 from starling._core.deferral import Deferral
 from starling._core.task import Task
-from starling._dask_compat.expressions import ExprSequence, Repartition
+from starling._dask_compat.expressions import ExprSequence
 from starling._dask_compat.graphs import Alias
-from starling._frames.expressions import Expr, ndim_of, walk
+from starling._frames.expressions import Expr, in_one_partition, walk
 from starling._frames.plan.planner import Plan
 from starling._frames.run.handover import FragmentResult, ResultTables
 from starling._frames.run.loop import run_plan
@@ -138,7 +138,7 @@ class _Run:
 
     def _submit_partitions(self, exprs: list[Expr]) -> list[Task]:
         pairs = zip(exprs, self.counts, strict=True)
-        graph = ExprSequence(*(Repartition(it, 1) if count == 1 and ndim_of(it) else it for it, count in pairs))
+        graph = ExprSequence(*(in_one_partition(it) if count == 1 else it for it, count in pairs))
         tasks = self._client._submit_unlisted(graph.optimize())
         if list(map(len, tasks)) != self.counts:
             raise StarlingError("Dask's tasks have other partitions than the engine: set starling.native to off")

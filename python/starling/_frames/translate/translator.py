@@ -319,6 +319,9 @@ class Translator:
     def number_rows(self, expr: Expr, frame: Frame, within: Sequence[Value | None]) -> Frame:
         """Resets the index to 0, 1, 2 and so on, restarting for each value of `within`."""
         labels = NEEDS_OPTIMIZER if self.may_move_filter_before(expr) else row_number(frame, within)
+        if isinstance(labels, Column) and any(name is not None for name in expr._meta.index.names):
+            # The partitions have no such name, as after a sort with `ignore_index`.
+            labels = unsupported_layout("new labels, for which Dask's meta keeps the name of the old ones")
         frame = self.select(replace(frame, index=(labels,)))
         if isinstance(labels, Column) and not any(within):
             self._numbered[frame.relation] = frame

@@ -9,7 +9,7 @@ import numpy as np
 
 from starling._frames.decline import Code, Reason, require
 from starling._frames.dtypes import INT64, Kind, is_numpy, kind_of
-from starling._frames.expressions import Expr, operation_of, options_of
+from starling._frames.expressions import REDUCTIONS, Expr, operation_of, options_of
 from starling._frames.translate import sql
 from starling._frames.translate.aggregate_functions import (
     ROW_COUNT,
@@ -23,7 +23,6 @@ from starling._frames.translate.column import Column, cast, require_column
 from starling._frames.translate.frame import Frame, SortKey
 from starling._frames.translate.translator import Translator, lookup, rule, special_rule
 
-REDUCTIONS: Final = ("Sum", "Mean", "Min", "Max", "Count", "Var", "Any", "All")
 _LABELS_MAX: Final = 2_000
 
 
