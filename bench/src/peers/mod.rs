@@ -75,6 +75,8 @@ impl PeerSystem {
                 "zarr==3.1.6",
                 // For the workloads of `bench python`.
                 "flox==0.11.2",
+                "h5py==3.16.0",
+                "netcdf4==1.7.6",
                 "psutil==7.2.2",
                 "scipy==1.17.1",
                 "tpchgen-cli==4.0.0",

@@ -49,14 +49,14 @@ def main() -> int:
         print("no workload is selected: bench/README.md lists their names", file=sys.stderr)
         return 0
     try:
-        make_data(options.data, options.size)
+        make_data(options.data, options.size, any(group.name == "earth" for group in groups))
     except ValueError as error:
         sys.exit(f"error: {error}")
     results = []
     for group in groups:
         comparison = Comparison(group, options)
         for system in PACKAGES:
-            if system in options.systems and (group.has_frames or system != "starling-off"):
+            if system in options.systems and (group.module != "futures" or system != "starling-off"):
                 comparison.run_system(system)
         results += comparison.results
     print(f"\n{format_goals(results)}", file=sys.stderr)

@@ -23,6 +23,9 @@ export function JobPage({ data, rest: id }: { data: Overview; rest: string }) {
   const finished = done(job.counts, job);
   const total = finished + unfinished(job.counts) + job.counts.erred;
   const left = remaining(id, job);
+  const native = Object.entries(job.functions)
+    .filter(([name]) => name.endsWith(" (native)"))
+    .reduce((sum, [, counts]) => sum + done(counts) + unfinished(counts) + counts.erred, 0);
   const owner = job.is_detached ? "It is detached, and runs without a client." : job.has_client ? "Its client is connected." : "Its client has disconnected.";
   return (
     <>
@@ -32,6 +35,7 @@ export function JobPage({ data, rest: id }: { data: Overview; rest: string }) {
       <p>
         {percent(finished, total)} done: {count(finished)} of {things(total, "task")}
         {left !== undefined && unfinished(job.counts) > 0 && `, about ${duration(left)} left`}. {owner}
+        {native > 0 && ` ${percent(Math.min(native, total), total)} of the tasks run natively on blocks of arrays.`}
         {job.data_sets.length > 0 && ` Data sets: ${job.data_sets.join(", ")}.`}
       </p>
       <Progress counts={job.counts} done={finished} />

@@ -33,6 +33,7 @@ _NAMES_BY_MODULE: Final = {
         arg_chunk arg_combine chunk_max chunk_min mean_agg mean_chunk mean_combine moment_agg moment_chunk
         moment_combine nanarg_agg nannumel numel""",
     "dask.array.overlap": "_trim",
+    "dask.array.random": "_apply_random _apply_random_func",
     "dask.array.reshape": "_reshape_blockwise",
     "dask.array.routines": "_inner_apply_along_axis",
     "dask.array.wrap": "_broadcast_trick_inner",

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from starling._core import event_loop, open_clients
 from starling._core.session import Session
-from starling._protocol.task_keys import HIDDEN, TEMPLATE_LABEL
+from starling._protocol.task_keys import HIDDEN, NATIVE_SUFFIX, TEMPLATE_LABEL
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -45,7 +45,7 @@ class TaskStreamReader:
         addresses = {worker["id"]: worker["address"] for worker in self._session.rpc("workers")}
         return [
             {
-                "key": keys.get(record["number"], f"{record['label']}-{record['task']}"),
+                "key": keys.get(record["number"], f"{record['label'].removesuffix(NATIVE_SUFFIX)}-{record['task']}"),
                 "worker": addresses.get(record["worker"], record["worker"]),
                 "status": "OK" if record["is_finished"] else "error",
                 "nbytes": record["nbytes"],

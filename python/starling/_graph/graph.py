@@ -83,6 +83,8 @@ class TaskGraph:
     """The tasks whose outputs have parts, with the part number of each item. Set by `split_outputs`."""
     exchanges: dict[Key, Exchange] = dataclasses.field(default_factory=dict)
     """The exchanges, by the key of the task that collects their writes. Set by `find_exchanges` with `splits`."""
+    native: set[Key] = dataclasses.field(default_factory=set)
+    """The tasks with native steps. Set by `rewrite_blocks`."""
     order: list[Key] = dataclasses.field(default_factory=list)
     """All needed keys in topological order. Set by `order_tasks`."""
     groups: dict[Key, list[Key]] = dataclasses.field(default_factory=dict)

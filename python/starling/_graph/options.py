@@ -10,7 +10,7 @@ from dask.utils import key_split
 
 from starling._core.task_options import _PRIORITY_MAX, _options, _timeout_ms, with_cores
 from starling._graph.graph import TASK_OPTIONS, Key, TaskGraph, layer_of
-from starling._protocol.task_keys import TEMPLATE_LABEL
+from starling._protocol.task_keys import NATIVE_SUFFIX, TEMPLATE_LABEL
 
 
 def with_annotations(options: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -29,13 +29,15 @@ class OptionEncoder:
         for name in TASK_OPTIONS:
             for key, value in (graph.annotations.get(name) or {}).items():
                 self._by_key.setdefault(key, {})[name] = value
+        fused = (key for key, steps in graph.groups.items() if not graph.native.isdisjoint(steps))
+        self._native = graph.native.union(map(graph.task_key, fused)) if graph.native else graph.native
         self._by_label: dict[str, bytes] = {}
 
     def encode(self, key: Key, part: list[int] | None = None) -> bytes:
         """For a task that reads split outputs, `part` is `[part number, number of parts, number of split inputs]`. If
         the last of these inputs are sets, their number and that of their members follow."""
         # Dask's dashboard groups tasks in the same way. Passing the layer name lets `key_split` hit its cache.
-        label = key_split(layer_of(key))
+        label = key_split(layer_of(key)) + (NATIVE_SUFFIX if key in self._native else "")
         if part is not None or key in self._by_key:
             return _encode({**self._common, **self._by_key.get(key, {})}, label, part)
         if label not in self._by_label:

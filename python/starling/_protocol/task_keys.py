@@ -29,6 +29,8 @@ HIDDEN: Final = "starling.versions"
 """The key and label of internal tasks, which are hidden from plugins and the task stream."""
 TEMPLATE_LABEL: Final = "starling.template"
 """The label of the hidden tasks whose outputs are the templates of a graph."""
+NATIVE_SUFFIX: Final = " (native)"
+"""Ends the label of a task with native steps. The dashboard counts those."""
 _END: Final = struct.Struct("<Ic")
 _OBSERVED: Final = b"k"
 _RECENT_MAX: Final = 8192

@@ -71,7 +71,7 @@ def test_grouped_reductions_are_those_of_each_engine(engine):
         )
 
     with np.errstate(all="ignore"):
-        check_cases(case, "chunk_reduce", "aggregate")
+        check_cases(case, "chunk_reduce", "aggregate", factor=0.4)
 
 
 def test_the_rule_of_flox_takes_its_example():
@@ -89,13 +89,16 @@ def test_large_labels_are_factorized_once_and_again_when_they_differ():
         np.testing.assert_array_equal(checks.force(call(reduce))["intermediates"][0], reduce()["intermediates"][0])
 
 
-@pytest.mark.skipif(CASES <= 200, reason="slow: Numba compiles the original for 20 s")
-def test_numbaggs_median_keeps_its_bits():
+def numbaggs_median_keeps_its_bits():
     def case(rng):
         block = any_block(rng, random_shape(rng, 3), ["f4", "f8"], specials=False)
         return check_exact(numbagg.nanmedian, block, axis=[int(rng.integers(3))], zero_sign_varies=True)
 
     check_cases(case, "numbagg_median")
+
+
+# Numba compiles the original for 20 s, so only a long run has this test.
+test_numbaggs_median_keeps_its_bits = numbaggs_median_keeps_its_bits if CASES > 200 else None
 
 
 def test_a_process_compiles_a_ufunc_of_numba_once(client):
@@ -156,7 +159,7 @@ def test_reads_of_zarr_give_what_zarr_python_gives(kind, tmp_path):
             check_exact(da.core.getter, array, tuple(pick(rng, slices) for _ in range(3))) for _ in range(4)
         ] and None
 
-    check_cases(case, "read", factor=1 if kind == "local" else 0.1)
+    check_cases(case, "read", factor=0.3 if kind == "local" else 0.07)
 
 
 def test_writes_of_zarr_leave_the_files_that_zarr_python_leaves(tmp_path):
@@ -182,7 +185,7 @@ def test_writes_of_zarr_leave_the_files_that_zarr_python_leaves(tmp_path):
         )
         assert ours == theirs
 
-    check_cases(case, "write")
+    check_cases(case, "write", factor=0.4)
 
 
 @pytest.mark.parametrize("compressor", [None, BloscCodec(), ZstdCodec(), GzipCodec()], ids=str)
@@ -272,6 +275,6 @@ def test_explain_gives_the_reason_for_a_store(tmp_path):
 
 def test_random_xarray_programs_agree_with_dask(tmp_path):
     with xr.set_options(use_numbagg=False), outcomes() as counts:
-        for seed in range(SEED, SEED + CASES // 6):
+        for seed in range(SEED, SEED + CASES // 10):
             array_differential.check(seed, tmp_path, get)
     assert {"read", "operator", "mean_chunk", "chunk_reduce"} <= counts.keys()

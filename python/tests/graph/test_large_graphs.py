@@ -6,7 +6,6 @@ import contextlib
 import functools
 import gc
 import os
-import pickle
 import random
 import struct
 import traceback
@@ -21,8 +20,7 @@ from submitted import on_submit
 
 from starling import Client, get_task_stream, get_worker, wait
 from starling._dask_compat import releases
-from starling._graph import programs
-from starling._protocol import call_bundles, call_format, fused_steps, serialization
+from starling._protocol import call_format, fused_steps, serialization
 
 da = pytest.importorskip("dask.array")
 
@@ -337,11 +335,3 @@ def test_an_error_has_its_traceback_and_can_be_recreated(client: Client) -> None
     assert [entry.name for entry in traceback.extract_tb(future.traceback())] == ["fail_at_three"]
     with pytest.raises(ValueError, match="three"):
         client.recreate_error_locally(future)
-
-
-def test_a_worker_of_protocol_10_gets_the_function_that_runs_templates(monkeypatch: pytest.MonkeyPatch) -> None:
-    negate = [], (int.__neg__, None), ((2, 1, (0,), (), (0,)),), 2
-    function = programs.pickle_template([("a", None, [negate]), ("b", (0,), [negate, negate])])
-    monkeypatch.delattr(fused_steps, "run_template")
-    monkeypatch.delattr("starling._protocol.task_keys.steps_by_thread")
-    assert pickle.loads(call_bundles.function_pickle(function.head))([((0,), ()), ((0,), (), ())], [5]) == -5

@@ -33,6 +33,7 @@ GOALS = (
     Goal("frames", "dask", mean_min=4),
     Goal("everyday", "starling-off", mean_min=2.5, each_min=0.95),
     Goal("arrays", "dask", mean_min=2.5, each_min=1.3),
+    Goal("earth", "dask", mean_min=6),
     Goal("futures-pipeline", "dask", each_min=1),
     Goal("futures-pipeline", "frisky", each_min=1),
     Goal("mixed", "starling-off", each_min=1 / 1.1),

@@ -75,6 +75,7 @@ GROUPS = (
         "arrays",
         ("quadratic_mean", "anom_mean", "double_diff", "basic_sum", "dot", "map_overlap", "columns_to_rows", "climate"),
     ),
+    Group("earth", "earth", ("covariances", "global_mean", "seasons", "basins", "hot_days", "trends", "cold_spells")),
     Group("futures", "futures", ("roundtrip", "noops", "shared_inputs", "pipeline", "uneven", "straggler")),
     Group("low-memory", "arrays", ("large_anom_mean",), memory_limit=400_000_000),
 )

@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 
 import dask.array as da
+import numpy as np
 import pandas as pd
 import pyarrow as pa
 import pyarrow.csv
@@ -31,8 +32,9 @@ TABLE_FILES = {
 ROW_GROUP_ROWS = 125_000
 
 
-def make_data(folder: Path, size: float) -> None:
-    """Writes the data sets that `folder` lacks. `size` is also the scale factor of TPC-H.
+def make_data(folder: Path, size: float, has_fields: bool = False) -> None:
+    """Writes the data sets that `folder` lacks. `size` is also the scale factor of TPC-H. The fields are those of
+    `earth`.
 
     Raises
     ------
@@ -49,6 +51,9 @@ def make_data(folder: Path, size: float) -> None:
     writers["lineitem-csv"] = partial(write_csv, folder / "lineitem")
     writers["orders-export"] = partial(write_export, folder / "orders")
     writers["temperature.zarr"] = partial(write_temperatures, size)
+    if has_fields:
+        writers["fields.zarr"] = partial(write_fields, size)
+        writers["packed"] = partial(write_packed, folder / "fields.zarr")
     for name, write in writers.items():
         if not (folder / name).exists():
             with tempfile.TemporaryDirectory(dir=folder) as scratch:
@@ -113,3 +118,31 @@ def write_temperatures(size: float, target: Path) -> None:
     values = da.random.default_rng(0).uniform(0, 30, shape, chunks=(30, -1, -1)).round(1).astype("float32")
     dataset = xr.Dataset({"temperature": (("time", "lat", "lon"), values)}, coords={"time": time})
     dataset.to_zarr(target, mode="w", consolidated=False, compute=False).compute(scheduler="sync")
+
+
+def write_fields(size: float, target: Path) -> None:
+    """Three years of daily temperatures and winds, with 360 longitudes. A third of the cells have no values."""
+    import xarray as xr
+
+    latitudes, longitudes = np.linspace(-89, 89, max(2, round(180 * size))), np.arange(360)
+    coordinates = {"time": pd.date_range("2020-01-01", "2022-12-31"), "lat": latitudes, "lon": longitudes}
+    gaps = np.where(np.sin(latitudes[:, None] / 9) + np.cos(longitudes / 23) > 0.4, np.nan, 0)
+    random, shape = da.random.default_rng(1), tuple(map(len, coordinates.values()))
+    values = {
+        name: (tuple(coordinates), (random.normal(mean, 4, shape, chunks=(20, -1, -1)) + gaps).round(1).astype("f4"))
+        for name, mean in {"temperature": 15, "wind": 0}.items()
+    }
+    xr.Dataset(values, coordinates).to_zarr(target, mode="w", consolidated=False, compute=False).compute(
+        scheduler="sync"
+    )
+
+
+def write_packed(fields: Path, target: Path) -> None:
+    """Those temperatures as scaled integers, in one compressed chunk for each day."""
+    import xarray as xr
+
+    temperature = xr.open_zarr(fields, consolidated=False, chunks=None).temperature.drop_encoding()
+    encoding = {"dtype": "i2", "scale_factor": np.float32(0.1), "_FillValue": -9999, "zlib": True, "complevel": 1}
+    temperature.to_netcdf(
+        target / "temperature.nc", encoding={"temperature": encoding | {"chunksizes": (1, *temperature.shape[1:])}}
+    )

@@ -17,6 +17,7 @@ from starling._graph.graph import Key
 _SIZE_KEEPING: Final = frozenset(
     (
         *("dask.astype", "dask.broadcast_trick_inner", "dask.getter", "dask.getter_inline", "dask.getter_nofancy"),
+        *("dask.apply_random", "dask.apply_random_func"),
         *("dask.sqrt", "numpy.clip", "numpy.transpose", "numpy.ufunc", "numpy.where", "starling.read_boxes"),
     )
 )

@@ -51,7 +51,7 @@ def _is_known(value: Any) -> bool:
         return all(str(module).partition(".")[0] in ("flox", "numpy") for module in modules)
     if kind.__name__ == "methodcaller" and kind.__module__ == "dask.utils":
         return value.method in _METHODS
-    if not callable(value) or (isinstance(value, type) and value.__module__ in ("builtins", "numpy")):
+    if not callable(value) or (isinstance(value, type) and value.__module__.partition(".")[0] in ("builtins", "numpy")):
         return True
     return all(
         (name_of(function) or (function is not value and _is_known(function)))

@@ -65,12 +65,13 @@ def combines_partials(step: Step) -> bool:
 
 
 def find_regions(
-    inputs: Mapping[Key, Sequence[Key]], steps: Mapping[Key, Step], kept: Collection[Key]
+    inputs: Mapping[Key, Sequence[Key]], steps: Mapping[Key, Step], kept: Collection[Key], block_elements: int
 ) -> list[list[Key]]:
     """The keys of each region with several, each after its inputs.
 
     `inputs` has the distinct inputs of all tasks, also in that order. `steps` has the tasks that may join others, whose
-    keys are tuples. The results of those in `kept` are needed by themselves.
+    keys are tuples. The results of those in `kept` are needed by themselves. A block that a task generates counts as
+    one that it reads, with `block_elements`.
     """
     layers = {key: key[0] if type(key) is tuple and key else key for key in inputs}
     widths, edges = Counter(layers.values()), Counter((it, layers[key]) for key, own in inputs.items() for it in own)
@@ -86,7 +87,9 @@ def find_regions(
         elif widths[layers[key]] < _WIDTH_MIN:
             exported.update(it for it in own if widths[layers[it]] < _WIDTH_MIN and len(own) + uses[it] > 2)
     for _ in range(_ROUNDS_MAX):
-        regions = {key: _region_of(key, own, steps.get(key), layers[key]) for key, own in inputs.items()}
+        regions = {
+            key: _region_of(key, own, steps.get(key), layers[key], block_elements) for key, own in inputs.items()
+        }
         _contract(
             regions,
             lambda region: region.inputs - exported,  # noqa: B023
@@ -102,14 +105,17 @@ def find_regions(
     return [region.keys for region in regions.values() if region.successor is None and len(region.keys) > 1]
 
 
-def _region_of(key: Key, inputs: Sequence[Key], step: Step | None, layer: Any) -> Region:
-    calls, elements = (0, 0) if step is None else (len(step.code.instructions), _count_read_elements(step))
+def _region_of(key: Key, inputs: Sequence[Key], step: Step | None, layer: Any, block_elements: int) -> Region:
+    calls, elements = (
+        (0, 0) if step is None else (len(step.code.instructions), _count_read_elements(step, block_elements))
+    )
     return Region([key], set(inputs), calls, elements, {layer})
 
 
-def _count_read_elements(step: Step) -> int:
+def _count_read_elements(step: Step, block_elements: int) -> int:
     code, total = step.code, 0
     for instruction in code.instructions:
+        total += block_elements * instruction.name.startswith("dask.apply_random")
         if (
             instruction.name.startswith("dask.getter")
             and code.input_count <= instruction.operands[2] < code.value_count

@@ -41,7 +41,7 @@ class Rewriter:
         self._hoisted = set(hoist_invariants(steps, pure))
         self._inputs = order_by_depth(self._find_inputs())
         self._kept = {*graph.outputs, *graph.splits, *graph.retained, *self._hoisted}
-        self.regions = find_regions(self._inputs, {key: steps[key] for key in pure}, self._kept)
+        self.regions = find_regions(self._inputs, {key: steps[key] for key in pure}, self._kept, graph.block_bytes // 4)
         self._region_of = {key: number for number, keys in enumerate(self.regions) for key in keys}
         # For each result that leaves its task or region, the tasks that take it.
         self._readers: dict[Key, list[Key]] = {key: [] for key in self._kept}
@@ -117,6 +117,8 @@ class Rewriter:
         entry: tuple[Code, Any, Any] = step.code, results, private
         if (program := self._programs.get(entry)) is None:
             program = self._programs[entry] = step.code.calls, results, private, *self._options
+        if step.code.is_worthwhile:
+            self._graph.native.add(key)
         return Task(key, run_program, program, *map(TaskRef, step.inputs), *step.literals)
 
     def _has_only_programs_as_readers(self, key: Key) -> bool:
