@@ -17,7 +17,7 @@ from starling._blocks.engine.passes import can_report_errors, force
 from starling._blocks.program import Program
 from starling._blocks.rules import storage
 from starling._blocks.rules.table import COMPOSED, WRITE, Rule, rule_of
-from starling._dask_compat.block_functions import name_of
+from starling._dask_compat.block_functions import is_toolz, name_of
 from starling.errors import FutureCancelledError, NativeError
 
 _logger: Final = logging.getLogger("starling.blocks")
@@ -55,7 +55,11 @@ def interpret(program: Program, values: Sequence[Any]) -> Any:
 
 def _announce_reads(program: Program, values: Sequence[Any]) -> None:
     """Only a program with several reads gains from fetching ahead."""
-    ready = (operands for operands, keywords, _, _ in program[0] if not keywords and max(operands) < len(values))
+    ready = (
+        operands
+        for operands, keywords, _, uses in program[0]
+        if uses >= 0 and not keywords and max(operands) < len(values)
+    )
     reads = [it for it in ready if getattr(rule_of(values[it[0]]), "replace", None) is storage.read]
     skipped: set[int] = set()
     for _, source, *others in reads if len(reads) > 1 else ():
@@ -86,7 +90,7 @@ class _Interpreter:
             except Exception:
                 # The arguments are of an unknown form, or invalid. Then the original has the right result, or error.
                 _logger.debug("the rule of %s has failed", name_of(function), exc_info=True)
-        if type(function).__name__ != "Compose":
+        if not is_toolz(function, "Compose"):
             return _call_original(function, args, kwargs)
         result = self.call(function.first, args, kwargs)
         for later in function.funcs:

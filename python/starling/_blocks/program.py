@@ -44,19 +44,16 @@ def run_program(program: Program, *values: Any) -> Any:
 
 @PortableFunction
 def load_partial(narrow: dict[str, Any]) -> Any:
-    """Loads a partial result that only programs take. A `slice` stands for counts, and has their array and dtype."""
+    """Loads a partial result that only programs take. A `slice` has an array, its axes, and its final dtype."""
     is_current = hasattr(importlib.import_module("starling._protocol.wire"), "KERNELS")
     lazy = importlib.import_module("starling._blocks.engine.lazy") if is_current else None
 
     def load(item: Any) -> Any:
         if type(item) in (list, tuple):
             return type(item)(map(load, item))
-        return (
-            item
-            if type(item) is not slice
-            else lazy.widen(item.start, item.stop)
-            if lazy
-            else item.start.astype(item.stop, copy=False)
-        )
+        if type(item) is not slice:
+            return item
+        array = item.start.transpose(item.stop)
+        return lazy.widen(array, item.step) if lazy else array.astype(item.step, copy=False)
 
     return (lazy.Partial if lazy else dict)({name: load(item) for name, item in narrow.items()})

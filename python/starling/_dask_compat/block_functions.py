@@ -87,6 +87,11 @@ def _look_up(function: Any) -> str | None:
     return name if function is found or function is getattr(found, "func", None) else None
 
 
+def is_toolz(value: Any, name: str) -> bool:
+    """True for an instance of `Compose` or `curry`, of toolz or cytoolz."""
+    return type(value).__name__ == name and type(value).__module__ in ("toolz.functoolz", "cytoolz.functoolz")
+
+
 def find(name: str) -> Any:
     """The known function with this name, whose module has been imported."""
     places = (place for place, known in _NAMES.items() if known == name)

@@ -1,18 +1,20 @@
 """Which tasks of arrays are fused, and what users see of fast blocks on a cluster."""
 
 import collections
+import functools
 import operator
 import os
 import pickle
 import signal
 import time
+import tracemalloc
 
 import dask
 import dask.array as da
 import numpy as np
 import pytest
 import xarray as xr
-from block_runs import ANY_SIZE, compute, get, load_kernels, outcomes
+from block_runs import ANY_SIZE, call, compute, get, load_kernels, outcomes, rewrite
 from dask.utils import key_split
 
 import starling
@@ -106,6 +108,23 @@ def test_a_function_that_changes_its_input_affects_no_other_consumer():
     )
     np.testing.assert_array_equal(results[1], (VALUES + 1) * 2)
     np.testing.assert_allclose(results[2], (VALUES + 1).sum(0))
+
+
+def test_a_task_keeps_few_blocks_alive_and_a_region_has_few_large_results():
+    tracemalloc.start()
+    try:
+        functools.reduce(lambda total, _: call(operator.add, total, np.ones(2_000_000)), range(12), 0)
+        assert tracemalloc.get_traced_memory()[1] < 7 * 16_000_000
+    finally:
+        tracemalloc.stop()
+    x = da.random.default_rng(0).random((8, 30_000_000), chunks=(1, -1))
+    expression = dask.base.collections_to_expr([x * factor for factor in range(20)]).optimize()
+    assert max(map(len, rewrite(expression, expression.__dask_keys__())[0].splits.values()), default=0) <= 4
+
+
+def test_a_function_of_another_class_that_is_called_compose_runs_as_it_is():
+    function = type("Compose", (), {"__call__": lambda _, block: -block})()
+    np.testing.assert_array_equal(compute(read().map_blocks(function, dtype=float) + 1)[0], 1 - VALUES)
 
 
 def test_the_parts_that_one_task_takes_have_one_number():

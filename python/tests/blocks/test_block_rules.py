@@ -305,6 +305,13 @@ def test_steps_on_sliding_windows_run_below_them():
     check_cases(case, "sliding_window_view")
 
 
+def test_a_pass_takes_both_a_pending_block_and_its_windows():
+    length, view = 5_000_000, np.lib.stride_tricks.sliding_window_view
+    block = call(operator.add, np.arange(length, dtype=float), 1)
+    assert not force(call(operator.sub, block, call(view, block, (length,), (0,)))).any()
+    assert force(call(np.transpose, call(operator.mul, call(view, np.ones(9), (3,), (0,)), 2), (1, 0))).flags.writeable
+
+
 def test_cumulative_sums_keep_their_bits():
     def case(rng):
         block = any_block(rng, (int(rng.integers(1, 6)), *pick(rng, [(300,), (20, 17), (2, 300)])))

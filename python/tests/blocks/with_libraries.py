@@ -81,12 +81,16 @@ def test_the_rule_of_flox_takes_its_example():
     assert checks.difference(ours, flox.core.chunk_reduce(*args, **kwargs), rule, args) is None
 
 
-def test_large_labels_are_factorized_once_and_again_when_they_differ():
+def test_labels_that_are_codes_give_what_their_factorization_gives():
     block, labels = np.ones((2, 200, 100)), np.arange(20_000).reshape(200, 100) % 5
-    options = {"func": ("nansum",), "axis": (1, 2), "fill_value": (0,), "dtype": ("f8",), "reindex": True}
-    for shift, groups in itertools.product([0, 0, 2], [pd.RangeIndex(5), pd.RangeIndex(3), pd.Index([1, 6])]):
-        reduce = functools.partial(flox.core.chunk_reduce, block, labels + shift, expected_groups=groups, **options)
-        np.testing.assert_array_equal(checks.force(call(reduce))["intermediates"][0], reduce()["intermediates"][0])
+    options = {"func": ("nansum", "max", "nanmean"), "fill_value": (0, -9, -7), "dtype": ("f8",) * 3, "reindex": True}
+    for shift, groups in itertools.product([-1, 0, 2], [pd.RangeIndex(5), pd.RangeIndex(3), pd.Index([1, 6])]):
+        reduce = functools.partial(
+            flox.core.chunk_reduce, block, labels + shift, expected_groups=groups, axis=(1, 2), **options
+        )
+        with outcomes() as counts:
+            np.testing.assert_array_equal(checks.force(call(reduce))["intermediates"], reduce()["intermediates"])
+        assert counts["chunk_reduce"] == 1
 
 
 def numbaggs_median_keeps_its_bits():

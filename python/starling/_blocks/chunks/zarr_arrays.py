@@ -32,7 +32,11 @@ class ZarrChunks:
         require(not (reason := block_functions.why_unknown("zarr")), str(reason))
         self._array, self._store, metadata = array, array.store, array.metadata
         require(class_name(self._store) in _STORES, f"the store is a {type(self._store).__name__}")
-        require(array.shards is None, "the array has shards")
+        try:
+            self._chunks = array.chunks
+            require(array.shards is None, "the array has shards")
+        except NotImplementedError:
+            raise Declined("the chunks are not regular") from None
         require(array.dtype in library.TYPES and sys.byteorder == "little", "the array is not of real numbers")
         require(array.order == "C" and not array.filters, "the array has filters, or Fortran's order")
         require("gpu" not in sys.modules["zarr"].config.get("ndbuffer"), "zarr-python reads to a GPU")
@@ -48,10 +52,6 @@ class ZarrChunks:
             is_numcodecs = metadata.zarr_format == 2 and name.startswith("numcodecs.")
             self._codec = self._compressor.codec_id if is_numcodecs else _CODECS.get(name)
             require(self._codec in codecs.KNOWN, f"the compressor is {type(self._compressor).__name__}")
-        try:
-            self._chunks = array.chunks
-        except NotImplementedError:
-            raise Declined("the chunks are not regular") from None
 
     def _key(self, index: tuple[int, ...]) -> str:
         return f"{self._array.path}/{self._array.metadata.encode_chunk_key(index)}".lstrip("/")

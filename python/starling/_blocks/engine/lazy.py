@@ -31,7 +31,7 @@ class Lazy:
     """The inputs are arrays that broadcast to its shape, and lazy blocks of its size. Nothing may change them before it
     has been computed."""
 
-    __slots__ = ("array", "cost", "inputs", "operation", "parameter", "sample", "shape")
+    __slots__ = ("array", "cost", "held", "inputs", "operation", "parameter", "sample", "shape")
 
     def __init__(
         self,
@@ -52,6 +52,10 @@ class Lazy:
         """The time of computing it, in additions."""
         if operation is Operation.WINDOWS:
             self.cost = 1
+        self.held: dict[int, int] = {}
+        """The bytes of each array that it keeps alive, by its id."""
+        for it in inputs:
+            self.held |= it.held if type(it) is Lazy else {id(it): it.nbytes if all(it.strides) else 0}
         self.array: Any = None
         """Set once it has been computed."""
 
@@ -83,8 +87,16 @@ class Partial(dict[str, Any]):
         }
 
     def __reduce__(self) -> tuple[Any, ...]:
-        narrow = self.map(lambda it: it if type(it) is not Lazy else slice(narrow_of(it), it.dtype))
-        return load_partial, (narrow,)
+        return load_partial, (self.map(_pack),)
+
+
+def _pack(item: Any) -> Any:
+    """An array travels with its axes in their order in memory. Otherwise its pickle would transpose it."""
+    if type(item) is not Lazy and not is_plain(item):
+        return item
+    narrow = narrow_of(item)
+    axes = sorted(range(narrow.ndim), key=lambda axis: -abs(narrow.strides[axis]))
+    return slice(narrow.transpose(axes), np.argsort(axes).tolist(), item.dtype)
 
 
 def narrow_of(block: Any) -> Any:

@@ -53,7 +53,7 @@ def force(value: Any) -> Any:
     elif value.array is None:
         result = np.empty_like(value.sample, shape=value.shape)
         store(value, result)
-        value.array, value.inputs, value.cost = result, (), 1
+        value.array, value.inputs, value.cost, value.held = result, (), 1, {id(result): result.nbytes}
     return value.array
 
 
@@ -103,12 +103,15 @@ class _Plan:
         # For each step, its name in warnings.
         self._names: list[str | None] = []
         self._numbers: dict[int, int] = {}
+        # Computing the input of windows frees that of other steps, and the plan has only addresses.
+        self._alive: list[Any] = []
         self._add_step(block)
 
     def add_array(self, data: Any) -> int:
         strides = [stride if length > 1 else 0 for length, stride in zip(data.shape, data.strides, strict=True)]
         self._arrays += data.ctypes.data, data.itemsize, *[0] * (len(self._shape) - data.ndim), *strides
         self._array_count += 1
+        self._alive.append(data)
         return self._array_count - 1
 
     def _add_step(self, block: Any) -> int:
@@ -117,6 +120,7 @@ class _Plan:
         if id(block) in self._numbers:
             return self._numbers[id(block)]
         name = None
+        self._alive.append(block)
         if type(block) is not Lazy or block.operation is Operation.WINDOWS:
             self._steps += (
                 TYPES[block.dtype],

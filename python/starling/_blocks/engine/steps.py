@@ -16,7 +16,10 @@ from starling._blocks.engine.lazy import Lazy, Operation, as_block, is_plain, sa
 from starling._blocks.engine.passes import force, view_windows
 
 _COST_MAX: Final = 96
-"""A block that costs more is computed before the next step. That bounds a pass, and the arrays that it keeps alive."""
+"""A block that costs more is computed before the next step."""
+_HELD_BYTES_MAX: Final = 32 * 1024 * 1024
+_HELD_BLOCKS_MAX: Final = 3
+"""So is one that keeps more than these bytes, and more than so many arrays, alive."""
 _COSTS: Final = dict.fromkeys(("divide", "sqrt", "reciprocal"), 3) | dict.fromkeys(
     """absolute add bitwise_and bitwise_or bitwise_xor clip conjugate equal fmax fmin greater greater_equal invert
     isfinite isinf isnan less less_equal logical_and logical_not logical_or logical_xor maximum minimum multiply
@@ -69,11 +72,15 @@ def cast(block: Any, dtype: Any) -> Any:
 
 def transpose(block: Any, axes: Sequence[int], done: dict[int, Any] | None = None) -> Any:
     """The axes are a permutation, and may be more than the block has."""
+    if list(axes) == list(range(block.ndim)):
+        return block
     if type(block) is not Lazy or block.array is not None:
         array = block.array if type(block) is Lazy else block
         return array[(None,) * (len(axes) - array.ndim)].transpose(axes) if array.ndim else array
     if block.operation is Operation.WINDOWS:
-        return transpose(view_windows(block), axes)
+        view = transpose(view_windows(block), axes)
+        is_view = not block.sample.flags.writeable
+        return view if is_view else Lazy(Operation.COPY, (view,), view.shape, transpose(block.sample, axes), cost=0)
     done = {} if done is None else done
     if id(block) not in done:
         shape = (1,) * (len(axes) - block.ndim) + block.shape
@@ -129,7 +136,9 @@ def _as_operand(value: Any) -> Any:
     if type(value) in (int, float):
         return value
     if type(value) is Lazy:
-        return force(value) if value.array is not None or value.cost > _COST_MAX else value
+        held = value.held.values()
+        is_heavy = value.cost > _COST_MAX or sum(held) > max(_HELD_BYTES_MAX, _HELD_BLOCKS_MAX * max(held, default=0))
+        return force(value) if value.array is not None or is_heavy else value
     value = np.asarray(value) if isinstance(value, (bool, np.bool_, np.number)) else value
     require(is_plain(value), "an operand is not a NumPy array of real numbers or booleans")
     return value

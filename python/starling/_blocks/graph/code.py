@@ -108,7 +108,7 @@ class Compiler:
         if task is None:
             return None
         functions = list(filter(callable, task.literals))
-        entry = task.structure, *map(id, functions)
+        entry = task.structure, *map(id, functions), *map(type, task.literals)
         if (code := self._codes.get(entry)) is None:
             code = self._codes[entry] = _compile(task.structure, len(task.inputs), task.literals)
             self._functions += functions

@@ -6,21 +6,21 @@ import functools
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from starling._dask_compat.block_functions import UFUNC, name_of
+from starling._dask_compat.block_functions import UFUNC, is_toolz, name_of
 
 _CHANGING_KEYWORDS: Final = frozenset(("out", "overwrite_input"))
+_WITH_THREE_INPUTS: Final = ("numpy.clip", "numpy.sliding_window_view", "numpy.where")
 _METHODS: Final = ("reshape", "transpose")
 """The methods of blocks that Dask calls by name."""
 
 
 def parts_of(function: Any) -> Iterator[tuple[Any, Sequence[Any], Mapping[str, Any]]]:
     """The functions that a partial or composed one calls, each with its bound arguments."""
-    kind = type(function)
-    if kind is functools.partial or (kind.__name__ == "curry" and kind.__module__.endswith("toolz.functoolz")):
+    if type(function) is functools.partial or is_toolz(function, "curry"):
         (first, args, keywords), *later = parts_of(function.func)
         yield first, (*args, *function.args), {**keywords, **(function.keywords or {})}
         yield from later
-    elif kind.__name__ == "Compose" and kind.__module__.endswith("toolz.functoolz"):
+    elif is_toolz(function, "Compose"):
         for part in function.first, *function.funcs:
             yield from parts_of(part)
     else:
@@ -30,12 +30,13 @@ def parts_of(function: Any) -> Iterator[tuple[Any, Sequence[Any], Mapping[str, A
 def is_pure(function: Any, count: int, keywords: Sequence[str], literals: Sequence[Any]) -> bool:
     """For a call with `count` positional arguments. `literals` are those of its arguments that no task computes."""
     first, bound, _ = next(parts_of(function))
-    if name_of(first) == UFUNC and len(bound) + count != first.nin:
-        return False
+    # A further argument of NumPy's functions may be their output.
+    if (name := name_of(first) or "").startswith("numpy."):
+        count_max = first.nin if name == UFUNC else 3 if name in _WITH_THREE_INPUTS else 2
+        if len(bound) + count > count_max:
+            return False
     # Other targets may keep the block, or change it.
-    if name_of(first) == "dask.load_store_chunk" and not any(
-        type(it).__module__.startswith("zarr.") for it in literals
-    ):
+    if name == "dask.load_store_chunk" and not any(type(it).__module__.startswith("zarr.") for it in literals):
         return False
     return _CHANGING_KEYWORDS.isdisjoint(keywords) and _is_known(function) and all(map(_is_known, literals))
 

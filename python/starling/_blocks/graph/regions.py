@@ -10,6 +10,7 @@ Each region has a level, which is above those of its inputs. So regions form no 
 from __future__ import annotations
 
 import dataclasses
+import functools
 import math
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -23,6 +24,8 @@ _INPUTS_MAX: Final = 16
 """A region needs all its inputs in memory at once."""
 _READ_ELEMENTS_MAX: Final = 32 * 1024 * 1024
 """Branches join only while they read so many elements together: in `float32`, Dask's default size of one block."""
+_OUTPUTS_MIN: Final = 4
+"""A region computes all its results at once. Beyond so many, as many blocks must fit twice that limit."""
 _WIDTH_MIN: Final = 4
 """The branches of a narrower layer stay apart, and run in parallel."""
 _REDUCING_REGIONS_MIN: Final = 8
@@ -46,6 +49,8 @@ class Region:
     calls: int
     read_elements: int
     layers: set[Any]
+    outputs: int = 0
+    """The number of its tasks whose results others need."""
     level: int = 0
     dependents: list[Region] = dataclasses.field(default_factory=list)
     successor: Region | None = None
@@ -86,22 +91,23 @@ def find_regions(
             exported.update((key, *own))
         elif widths[layers[key]] < _WIDTH_MIN:
             exported.update(it for it in own if widths[layers[it]] < _WIDTH_MIN and len(own) + uses[it] > 2)
+    outputs_max = max(_OUTPUTS_MIN, 2 * _READ_ELEMENTS_MAX // max(1, block_elements))
+    may_align = functools.partial(_may_align, outputs_max=outputs_max)
     for _ in range(_ROUNDS_MAX):
         regions = {
             key: _region_of(key, own, steps.get(key), layers[key], block_elements) for key, own in inputs.items()
         }
-        _contract(
-            regions,
-            lambda region: region.inputs - exported,  # noqa: B023
-            _may_align,
-            gathers,
-        )
+        for key in exported.intersection(regions):
+            regions[key].outputs = 1
+        _contract(regions, lambda region: region.inputs - exported, may_align, gathers)  # noqa: B023
         # A block that leaves its region anyway would keep the region's other results alive.
         leaving = {it for region in regions.values() if region.successor is None for it in region.inputs} - exported
         if not leaving:
             break
         exported |= leaving
-    _combine_partials(regions, steps, {key for key in steps if uses[key] == 1 and key not in kept}, gathers)
+    _combine_partials(
+        regions, steps, {key for key in steps if uses[key] == 1 and key not in kept}, gathers, outputs_max
+    )
     return [region.keys for region in regions.values() if region.successor is None and len(region.keys) > 1]
 
 
@@ -126,24 +132,25 @@ def _count_read_elements(step: Step, block_elements: int) -> int:
     return total
 
 
-def _fits(parts: Sequence[Region], read_elements_max: float) -> bool:
+def _fits(parts: Sequence[Region], read_elements_max: float, outputs_max: int) -> bool:
     inputs = set().union(*(it.inputs for it in parts)).difference(*(it.keys for it in parts))
     reads = [it.read_elements for it in parts]
     return (
         sum(it.calls for it in parts) <= _CALLS_MAX
+        and sum(it.outputs for it in parts) <= max(outputs_max, len(parts))
         and len(inputs) <= max(_INPUTS_MAX, *(len(it.inputs) for it in parts))
         and sum(reads) <= max(read_elements_max, *reads)
     )
 
 
-def _may_align(parts: Sequence[Region]) -> bool:
+def _may_align(parts: Sequence[Region], outputs_max: int) -> bool:
     """With one task of each layer, a region cannot spread along an axis, as it would for `x[1:] - x[:-1]`."""
     layers = [it.layers for it in parts]
-    return len(set().union(*layers)) == sum(map(len, layers)) and _fits(parts, _READ_ELEMENTS_MAX)
+    return len(set().union(*layers)) == sum(map(len, layers)) and _fits(parts, _READ_ELEMENTS_MAX, outputs_max)
 
 
 def _combine_partials(
-    regions: dict[Key, Region], steps: Mapping[Key, Step], private: set[Key], gathers: set[Key]
+    regions: dict[Key, Region], steps: Mapping[Key, Step], private: set[Key], gathers: set[Key], outputs_max: int
 ) -> None:
     roots = sorted({id(it): it for it in map(Region.find, regions.values())}.values(), key=lambda it: it.level)
     limit = min(_READ_ELEMENTS_MAX, sum(it.read_elements for it in roots) / _REDUCING_REGIONS_MIN)
@@ -155,7 +162,7 @@ def _combine_partials(
 
     for region in roots:
         region.dependents = []
-    _contract(regions, partials_of, lambda parts: _fits(parts, limit), gathers, roots)
+    _contract(regions, partials_of, lambda parts: _fits(parts, limit, outputs_max), gathers, roots)
 
 
 def _contract(
@@ -170,15 +177,16 @@ def _contract(
         sources = sorted({regions[it].find() for it in region.inputs}, key=lambda it: it.level)
         chosen = {regions[it].find() for it in candidates_of(region)}
         rise = _GATHER_RISE if region.keys[0] in gathers else 1
+        chosen = chosen if chosen and may_join([*chosen, region]) else set()
         while chosen:
             level = max(it.level + (it not in chosen) for it in sources)
             if not (blocked := {it for it in chosen if _has_dependent_up_to(it, level, chosen)}):
                 break
             chosen -= blocked
-        if chosen and may_join([*chosen, region]):
+        if chosen:
             region = _merge([*(it for it in sources if it in chosen), region], level)
         else:
-            chosen, region.level = set(), max((it.level + rise for it in sources), default=0)
+            region.level = max((it.level + rise for it in sources), default=0)
         for source in sources:
             if source not in chosen:
                 source.dependents.append(region)
@@ -197,6 +205,7 @@ def _merge(parts: list[Region], level: int) -> Region:
         merged.inputs |= part.inputs
         merged.layers |= part.layers
         merged.dependents += part.dependents
+        merged.outputs += part.outputs
         merged.calls += part.calls
         merged.read_elements += part.read_elements
         part.successor = merged

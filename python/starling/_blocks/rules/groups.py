@@ -8,15 +8,16 @@ from __future__ import annotations
 
 import functools
 import math
+import types
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import numpy as np
 
 from starling._blocks.decline import Declined, require
 from starling._blocks.engine import steps
 from starling._blocks.engine.folds import count_dtype_for, fold
-from starling._blocks.engine.lazy import Lazy, Partial, as_block, narrow_of, widen
+from starling._blocks.engine.lazy import Lazy, Partial, as_block, is_plain, narrow_of, widen
 from starling._blocks.engine.passes import Fold, Groups, force
 from starling._blocks.rules.partials import Stack
 from starling._dask_compat.block_functions import find, helper_of, name_of, with_helpers
@@ -24,8 +25,7 @@ from starling._dask_compat.block_functions import find, helper_of, name_of, with
 _FOLDS: Final = {"len": Fold.SUM, "sum": Fold.SUM, "mean": Fold.SUM, "var": Fold.SUM, "std": Fold.SUM}
 _FOLDS.update(min=Fold.MIN, max=Fold.MAX)
 _ENGINES: Final = ("flox", "numbagg", "numpy")
-_REMEMBERED_SIZES: Final = range(1 << 14, 1 << 23)
-"""The process keeps the codes of its last labels, if they have such a size."""
+_CODES_MIN: Final = 4096
 
 
 def check_aggregations(func: Any) -> list[Any]:
@@ -40,7 +40,14 @@ def check_aggregations(func: Any) -> list[Any]:
 
 
 def chunk_reduce(
-    original: Any, block: Any, labels: Any, *, func: Any, engine: str, narrows_counts: bool = True, **options: Any
+    original: Any,
+    block: Any,
+    labels: Any,
+    *,
+    func: Any,
+    engine: str = "numpy",
+    narrows_counts: bool = True,
+    **options: Any,
 ) -> Any:
     require(engine in _ENGINES, f"flox uses the engine {engine}")
     functions = check_aggregations(func)
@@ -49,12 +56,14 @@ def chunk_reduce(
     replaced = tuple(map(aggregator.replace, functions))
     block = as_block(block)
     require(block.dtype.kind == "f" or block.dtype == np.int64, "flox's engines differ for small integers")
-    labelling = _Labelling(original)
+    factorize = helper_of(original, "factorize_")
     copy = with_helpers(
         original,
         generic_aggregate=aggregator.aggregate,
-        factorize_=labelling.factorize,
-        unique=labelling.unique,
+        factorize_=factorize if aggregator.variances else functools.partial(_factorize, factorize),
+        # `aggregate` fills the groups without members for every engine.
+        unique=lambda codes: None,
+        postprocess_numbagg=lambda result, **_: result,
         prepare_for_flox=lambda codes, array: (codes, array, None),
         is_var_chunk_reduction=lambda it: (
             it in aggregator.variances or helper_of(original, "is_var_chunk_reduction")(it)
@@ -143,7 +152,7 @@ class _Operand:
         require(shape == self.shape, "flox reshapes the block")
         return self
 
-    def __array_function__(self, function: Any, types: Any, args: Any, kwargs: Any) -> Any:
+    def __array_function__(self, function: Any, kinds: Any, args: Any, kwargs: Any) -> Any:
         require(function is np.full, "flox computes with the block")
         return function(*args, **kwargs)
 
@@ -198,50 +207,32 @@ class _Aggregator:
         result = result[..., 0, :].astype(dtype, copy=False)
         if fill_value != 0 or name not in ("len", "sum"):
             result = result.copy("K") if name == "len" else result
-            result[..., np.bincount(codes, minlength=size) == 0] = fill_value
+            result[..., _count_members(groups) == 0] = fill_value
         return result
 
 
 def _finish_moment(name: str, block: Any, sums: Any, counts: Any, groups: Groups, skips_nan: bool, ddof: int) -> Any:
-    counts = counts if skips_nan else np.bincount(groups.codes, minlength=groups.total)
+    counts = counts if skips_nan else _count_members(groups)
     with np.errstate(divide="ignore", invalid="ignore"):
         counts = counts.astype(np.int64, copy=False)
         means = sums / counts
         if name == "mean":
             return means
-        deviations = steps.apply(np.subtract, block, means[..., 0, groups.codes])
+        deviations = steps.apply(np.subtract, block, means[..., 0, groups.codes.clip(0, groups.total - 1)])
         squares, _ = fold(steps.apply(np.square, deviations), (block.ndim - 1,), Fold.SUM, skips_nan, None, groups)
         variances = np.where(counts > ddof, squares / (counts - ddof), np.nan)
     return np.sqrt(variances) if name == "std" else variances
 
 
-class _Codes(NamedTuple):
-    labels: Any
-    options: Any
-    expected: Any
-    factorized: Any
-    distinct: Any
+def _factorize(original: Any, by: Any, axes: Any, *, expected_groups: Any, reindex: bool, sort: bool) -> Any:
+    """Labels that flox has already turned into codes need no copy, since a fold drops those that have no group."""
+    (labels,), (expected,) = by, expected_groups
+    are_codes = type(expected).__name__ == "RangeIndex" and expected.start == 0 < len(expected) and expected.step == 1
+    if not (are_codes and reindex and is_plain(labels) and labels.dtype == np.int64 and labels.size >= _CODES_MIN):
+        return original(by, axes, expected_groups=expected_groups, reindex=reindex, sort=sort)
+    size = len(expected)
+    return labels, (expected,), (size,), size, size, types.SimpleNamespace(nanmask=np.False_)
 
 
-class _Labelling:
-    """Factorizes large labels once for all the blocks that share them."""
-
-    last: _Codes | None = None
-
-    def __init__(self, chunk_reduce: Any) -> None:
-        self._factorize, self._unique = helper_of(chunk_reduce, "factorize_"), helper_of(chunk_reduce, "unique")
-
-    def factorize(self, by: Any, axes: Any, *, expected_groups: Any, **options: Any) -> Any:
-        (labels,), (expected,), last = by, expected_groups, _Labelling.last
-        if labels.size not in _REMEMBERED_SIZES or labels.dtype.kind not in "iu":
-            return self._factorize(by, axes, expected_groups=expected_groups, **options)
-        key = axes, options, labels.dtype, type(expected)
-        is_same = last is not None and last.options == key and (expected is None or expected.identical(last.expected))
-        if last is None or not is_same or not np.array_equal(last.labels, labels):
-            factorized = self._factorize(by, axes, expected_groups=expected_groups, **options)
-            last = _Labelling.last = _Codes(labels.copy(), key, expected, factorized, self._unique(factorized[0]))
-        return last.factorized
-
-    def unique(self, codes: Any) -> Any:
-        last = _Labelling.last
-        return last.distinct if last is not None and last.factorized[0] is codes else self._unique(codes)
+def _count_members(groups: Groups) -> Any:
+    return np.bincount(groups.codes[(groups.codes >= 0) & (groups.codes < groups.total)], minlength=groups.total)

@@ -33,7 +33,7 @@ def polyfit(original: Any, block: Any, func1d: Any, func1d_axis: int, func1d_arg
     basis, scales, rotation = np.linalg.svd(terms, full_matrices=False)
     smallest = scales[0] * max(1 / _CONDITION_MAX, 2 * _GAPS_CONDITION_MAX * (cutoff or 0))
     require(scales[-1] > smallest, "the terms are poorly conditioned")
-    result = np.full((terms.shape[1] + 1, block.shape[1]), np.nan)
+    result = np.full((terms.shape[1] + 1, block.shape[1]), np.nan, order="F")
     width = max(16, _SLAB_ELEMENTS // len(block))
     for start in range(0, block.shape[1], width):
         series, fits = block[:, start : start + width], result[:, start : start + width]

@@ -13,6 +13,7 @@ from starling._blocks.decline import Declined, require
 from starling._blocks.engine import passes, steps
 from starling._blocks.engine.lazy import Lazy
 from starling._dask_compat import block_functions
+from starling.errors import FutureCancelledError
 
 _NETCDF_WRAPPERS: Final = ("xarray.NetCDF4ArrayWrapper", "xarray.H5NetCDFArrayWrapper")
 _TRANSPARENT_WRAPPERS: Final = ("xarray.ImplicitToExplicitIndexingAdapter", "xarray.CopyOnWriteArray")
@@ -55,7 +56,9 @@ def announce(*args: Any) -> bool:
     try:
         chunks, selection, _ = plan_read(*args)
         return isinstance(chunks, ZarrChunks) and chunks.announce(selection)
-    except (Declined, AttributeError, LookupError, TypeError, ValueError):
+    except FutureCancelledError:
+        raise
+    except Exception:
         # The read itself fails again, and then leaves it to the original.
         return False
 

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 
 from starling._blocks.rules import elementwise, groups, layout, least_squares, partials, quantiles, reductions, storage
-from starling._dask_compat.block_functions import UFUNC, find, name_of
+from starling._dask_compat.block_functions import UFUNC, find, is_toolz, name_of
 
 Example = Callable[[Any, Any], tuple[tuple[Any, ...], dict[str, Any]]]
 """Takes the function and a small block with NaN. Returns arguments and keywords."""
@@ -112,7 +112,7 @@ RULES: Final[dict[str | None, Rule]] = {
 
 def rule_of(function: Any) -> Rule | None:
     """The rule of a function that is no partial one. A composition has one if it reduces a concatenation."""
-    if type(function).__name__ == "Compose":
+    if is_toolz(function, "Compose"):
         first = function.first
         is_reduction = type(first) is functools.partial and name_of(first.func) == "dask.concatenate2"
         return COMPOSED if is_reduction and len(function.funcs) == 1 else None
