@@ -37,6 +37,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "minimal_program: tests the program of ./demo")
     # Tests compare what programs print.
     os.environ["STARLING_NO_BUILD_NOTE"] = "1"
+    # This process has imported xarray, which the clusters of most tests would import for nothing.
+    os.environ.setdefault("STARLING_IMPORTS", "")
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

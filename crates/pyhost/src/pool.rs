@@ -10,8 +10,9 @@ use starling_core::allocation::Allocation;
 use starling_core::ids::{Attempt, NodeId, TaskId};
 use starling_runtime::executor::preparing;
 
-use crate::allocation::overlap_partly;
+use crate::allocation::{environment, overlap_partly};
 use crate::error::HostError;
+use crate::fork_server::ForkServer;
 use crate::interpreter::Interpreter;
 use crate::memory::WorkerMemory;
 use crate::plugins::sync::sync_blocking;
@@ -35,7 +36,8 @@ static HOST: OnceLock<PythonHost> = OnceLock::new();
 pub fn host(interpreter: Interpreter, slots: usize) -> PythonPoolGuard {
     starling_client::PYTHON_INTERPRETER.get_or_init(|| interpreter.path.clone());
     let (processes, is_closed) = (Mutex::default(), AtomicBool::new(false));
-    if HOST.set(PythonHost { interpreter, slots: slots.into(), processes, is_closed }).is_err() {
+    let fork_server = HOST.get().is_none().then(|| ForkServer::start(&interpreter)).flatten();
+    if HOST.set(PythonHost { interpreter, fork_server, slots: slots.into(), processes, is_closed }).is_err() {
         tracing::warn!("Python is already set up in this process; keeping the first interpreter");
     } else if let Err(error) = std::thread::Builder::new().name("python-memory".to_owned()).spawn(monitor_memory) {
         tracing::warn!(%error, "Python processes do not count toward the memory limit");
@@ -91,6 +93,7 @@ impl Drop for AddedSlots {
 /// The process pool, and the settings for new processes.
 pub(crate) struct PythonHost {
     pub(crate) interpreter: Interpreter,
+    fork_server: Option<ForkServer>,
     /// The number of tasks that all workers run at the same time.
     slots: AtomicUsize,
     processes: Mutex<PoolState>,
@@ -183,6 +186,7 @@ impl PythonHost {
             return Ok(slot);
         }
         preparing(|| {
+            self.fork_server_for(&worker, &allocation).inspect(|server| server.wait_until_ready());
             let mut slot = match memory {
                 None => self.spawn(&worker, &allocation, 0)?,
                 Some(memory) => memory.wait_in_queue(|| {
@@ -208,6 +212,7 @@ impl PythonHost {
     pub(crate) fn acquire_unprepared(&self, node: &CurrentNode, slots: usize) -> Result<Vec<Slot>, HostError> {
         let worker = PythonWorker::of(node);
         sync_blocking(self, node, &worker)?;
+        self.fork_server_for(&worker, &Allocation::default()).inspect(|server| server.wait_until_ready());
         let mut live =
             worker.memory.as_ref().map_or_else(|| self.live_processes(), |memory| self.processes_within(memory));
         live.retain(|process| !process.is_retired() && !process.has_allocation());
@@ -238,14 +243,23 @@ impl PythonHost {
         drop(obsolete);
     }
 
+    /// Libraries read the variables for threads and devices when they are imported, so a process with its own is no
+    /// fork.
+    fn fork_server_for(&self, worker: &PythonWorker, allocation: &Allocation) -> Option<&ForkServer> {
+        let has_variables =
+            || !worker.setup.environment().is_empty() || !environment(allocation, worker.devices()).is_empty();
+        self.fork_server.as_ref().filter(|_| !has_variables())
+    }
+
     /// Starts a process that is expected to reach this size.
     fn spawn(&self, worker: &Arc<PythonWorker>, allocation: &Allocation, nbytes: u64) -> Result<Slot, HostError> {
+        let fork_server = self.fork_server_for(worker, allocation);
         // Under this lock, a restart either retires the process or comes before its start.
         let mut processes = self.processes();
         if self.is_closed() {
             return Err(HostError::Closed);
         }
-        let slot = Slot::spawn(&self.interpreter, worker, allocation)?;
+        let slot = Slot::spawn(&self.interpreter, worker, allocation, fork_server)?;
         slot.process().memory.expect(nbytes);
         processes.started.retain(|process| process.strong_count() > 0);
         processes.started.push(Arc::downgrade(slot.process()));
@@ -356,8 +370,9 @@ impl PythonHost {
         drop(retired);
     }
 
-    /// Retires the worker's processes, so that all later tasks get new ones.
+    /// Retires the worker's processes, so that all later tasks get new ones, which import their packages again.
     pub(crate) fn retire_all(&self, worker: &PythonWorker) {
+        self.fork_server.iter().for_each(ForkServer::stop);
         self.processes_on(worker.node).iter().for_each(|process| process.retire());
         self.drop_retired();
     }
@@ -365,6 +380,7 @@ impl PythonHost {
     /// Retires the worker's processes and clears the setup calls of `client.run`. Kills such calls that are still
     /// running, and waits until the idle processes have exited.
     pub(crate) fn restart(&self, worker: &PythonWorker) {
+        self.fork_server.iter().for_each(ForkServer::stop);
         worker.setup.restart();
         for process in self.processes_on(worker.node) {
             process.retire();
@@ -394,6 +410,7 @@ impl PythonHost {
 
     fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
+        self.fork_server.iter().for_each(ForkServer::stop);
         let (processes, deadline) = (self.live_processes(), Instant::now() + shutdown::GRACE_PERIOD);
         processes.iter().for_each(|process| process.retire());
         // The memory guard may pause a process again.

@@ -4,16 +4,17 @@ use std::io::{self, PipeReader, PipeWriter};
 use std::net::Shutdown;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::process::{Child, ExitStatus};
+use std::process::ExitStatus;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Signal, kill_process_group};
 use starling_core::allocation::Allocation;
 use starling_runtime::processes::tree_bytes;
 
 use crate::bundles::SentBundles;
+use crate::fork_server::SlotProcess;
 use crate::inputs::InputIds;
 use crate::loans::Loans;
 use crate::memory::ProcessMemory;
@@ -26,7 +27,7 @@ use crate::worker::PythonWorker;
 /// A Python process. Dropping it shuts it down gracefully.
 pub(crate) struct Process {
     /// `None` for a [thread](crate::threads), and while this is dropped.
-    child: Mutex<Option<Child>>,
+    child: Mutex<Option<SlotProcess>>,
     /// For a thread: true until its socket is closed.
     thread_is_open: Option<AtomicBool>,
     pub(crate) id: u32,
@@ -89,7 +90,7 @@ impl KeepAlivePipe {
 
 impl Process {
     /// Wraps `child`, which leads a process group and exits when `socket` closes.
-    pub(crate) fn new(child: Child, socket: UnixStream, worker: Arc<PythonWorker>) -> Process {
+    pub(crate) fn new(child: SlotProcess, socket: UnixStream, worker: Arc<PythonWorker>) -> Process {
         Process::from_parts(child.id(), Some(child), socket, worker)
     }
 
@@ -98,7 +99,7 @@ impl Process {
         Process::from_parts(std::os::unix::process::parent_id(), None, socket, worker)
     }
 
-    fn from_parts(id: u32, child: Option<Child>, socket: UnixStream, worker: Arc<PythonWorker>) -> Process {
+    fn from_parts(id: u32, child: Option<SlotProcess>, socket: UnixStream, worker: Arc<PythonWorker>) -> Process {
         Process {
             id,
             thread_is_open: child.is_none().then(|| AtomicBool::new(true)),
@@ -130,7 +131,7 @@ impl Process {
         let child = std::process::Command::new("cat").stdin(OwnedFd::from(child_end)).spawn().unwrap();
         let worker = PythonWorker::new(Default::default(), None);
         worker.plugins.set_synced(0);
-        Process::new(child, host_end, Arc::new(worker))
+        Process::new(SlotProcess::Spawned(child), host_end, Arc::new(worker))
     }
 
     /// Sets the socket for profile requests.
@@ -254,10 +255,10 @@ impl Process {
     pub(crate) fn signal(&self, signal: Signal) {
         // The pid cannot be reused while the child is locked and not yet reaped.
         if let Some(child) = self.child.lock().as_mut()
-            && matches!(child.try_wait(), Ok(None))
+            && let Some(pid) = child.live_pid()
         {
             // It may be exiting right now.
-            let _ = kill_process_group(Pid::from_child(child), signal);
+            let _ = kill_process_group(pid, signal);
         }
     }
 
@@ -276,11 +277,7 @@ impl Process {
             return Ok(ExitStatus::default());
         }
         self.lifeline.lock().take();
-        let mut child = self.child.lock();
-        let child = child.as_mut().ok_or(io::ErrorKind::NotFound)?;
-        // It may have exited already.
-        let _ = child.kill();
-        child.wait()
+        self.child.lock().as_mut().ok_or(io::ErrorKind::NotFound)?.kill_and_wait()
     }
 }
 

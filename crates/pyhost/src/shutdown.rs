@@ -1,10 +1,10 @@
 //! Graceful shutdown of Python processes, which lets them run their `atexit` handlers and flush their files.
 
-use std::process::Child;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
+use crate::fork_server::SlotProcess;
 use crate::process::KeepAlivePipe;
 
 /// The grace period after which an exiting process is killed.
@@ -18,12 +18,12 @@ static HAS_EXITED: Condvar = Condvar::new();
 
 /// A process that was asked to exit. Dropping this kills it and its process group.
 struct ExitingProcess {
-    child: Child,
+    child: SlotProcess,
     lifeline: Option<KeepAlivePipe>,
 }
 
 /// Waits on a background thread for an exiting process, and kills it after the grace period.
-pub(crate) fn reap(child: Child, lifeline: Option<KeepAlivePipe>) {
+pub(crate) fn reap(child: SlotProcess, lifeline: Option<KeepAlivePipe>) {
     *EXITING.lock() += 1;
     let mut exiting = ExitingProcess { child, lifeline };
     let wait = move || {
@@ -45,9 +45,8 @@ pub(crate) fn wait_for_all() {
 impl Drop for ExitingProcess {
     fn drop(&mut self) {
         self.lifeline.take();
-        // It may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        // If this fails, the process is already gone.
+        let _ = self.child.kill_and_wait();
         *EXITING.lock() -= 1;
         HAS_EXITED.notify_all();
     }

@@ -29,6 +29,7 @@ use tokio::sync::mpsc;
 use crate::allocation::{allocated_ids, environment};
 use crate::cancellation::GracePeriod;
 use crate::error::HostError;
+use crate::fork_server::{ForkServer, SlotProcess};
 use crate::frame::{Frame, KEEPS_PROCESS, Kind, NOT_FOR_TASKS, PROTOCOL};
 use crate::interpreter::{Interpreter, START_TIMEOUT, parse_handshake_version};
 use crate::memory::WorkerMemory;
@@ -99,6 +100,7 @@ impl Slot {
         interpreter: &Interpreter,
         worker: &Arc<PythonWorker>,
         allocation: &Allocation,
+        fork_server: Option<&ForkServer>,
     ) -> Result<Slot, HostError> {
         // macOS sets close-on-exec only after it has opened a pipe or socket. Another slot must not inherit these.
         static SPAWNING: Mutex<()> = Mutex::new(());
@@ -120,16 +122,23 @@ impl Slot {
             return Ok(slot);
         }
         let (lifeline, child_lifeline) = KeepAlivePipe::pair()?;
-        let child = interpreter
-            .command()
-            .args(["--fd", "0"])
-            .envs(worker.setup.environment())
-            .envs(environment(allocation, worker.devices()))
-            .stdin(Stdio::from(OwnedFd::from(child_end)))
-            // Ctrl-C in the terminal must reach only the node, which lets its tasks finish.
-            .process_group(0)
-            .spawn()
-            .map_err(|source| HostError::Start { python: interpreter.path.clone(), source })?;
+        let child_end = OwnedFd::from(child_end);
+        let child = match fork_server.map(|server| server.fork(&child_end)) {
+            Some(Some(forked)) => forked,
+            // The server may still have this socket.
+            Some(None) => return Slot::spawn(interpreter, worker, allocation, None),
+            None => interpreter
+                .command()
+                .args(["--fd", "0"])
+                .envs(worker.setup.environment())
+                .envs(environment(allocation, worker.devices()))
+                .stdin(Stdio::from(child_end))
+                // Ctrl-C in the terminal must reach only the node, which lets its tasks finish.
+                .process_group(0)
+                .spawn()
+                .map(SlotProcess::Spawned)
+                .map_err(|source| HostError::Start { python: interpreter.path.clone(), source })?,
+        };
         starling_runtime::processes::attribute(child.id(), worker.node);
         let process = Arc::new(
             Process::new(child, shutdown_end, Arc::clone(worker))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import contextlib
 import importlib.util
+import os
 import sys
 import traceback
 import types
@@ -15,15 +16,17 @@ import cloudpickle
 
 from starling import _distributed
 from starling._clusters.deploy import program as program_module
-from starling._clusters.deploy.program import MAIN_IN_TASKS, Program
+from starling._clusters.deploy.program import IMPORTS_VARIABLE, MAIN_IN_TASKS, Program
 from starling._core import open_clients
 from starling._dask_compat import import_hooks, patching
 from starling._protocol.call_format import StandIn
 from starling._settings import nodes
 
 
-def prepare() -> None:
-    """Prepares this process for its first task."""
+@contextlib.contextmanager
+def preparing() -> Iterator[None]:
+    """Prepares this process for its first task. Within the block, it can import packages, and has run no user's
+    code."""
     program = Program.take_from_environment()
     # Modules may parse the arguments when they are imported.
     sys.argv[:] = ["starling"] if program is None else program.argv
@@ -40,6 +43,8 @@ def prepare() -> None:
     else:
         # Tasks may come from libraries that look for their client there.
         _distributed.as_distributed()
+    yield
+    os.environ.pop(IMPORTS_VARIABLE, None)
     if program is not None and program.script is not None:
         _import_script(program.script, program.module)
     patching.silence_warnings()

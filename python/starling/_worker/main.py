@@ -20,8 +20,9 @@ def main() -> None:
     modes = parser.add_mutually_exclusive_group(required=True)
     modes.add_argument("--fd", type=int, help="the file descriptor of the socket to the node")
     modes.add_argument("--describe", action="store_true", help="print the versions of Python and of the protocol")
-    descriptor = parser.parse_args().fd
-    if descriptor is None:
+    parser.add_argument("--fork-server", action="store_true", help="import packages, and fork the processes of tasks")
+    options = parser.parse_args()
+    if (descriptor := options.fd) is None:
         sys.stdout.write(f"\n{slot.hello()}\n")
         return
     # Move the socket to a non-inheritable descriptor, since tasks may read standard input or start subprocesses.
@@ -32,13 +33,26 @@ def main() -> None:
         os.close(devnull)
     else:
         os.close(descriptor)
-    ending.watch(node_socket, task_context.is_waiting_for_tasks)
-    _os.raise_oom_score()
+    if not options.fork_server:
+        _attach(node_socket)
     if os.environ.get(task_context.OBSERVE_VARIABLE):
+        if options.fork_server:
+            # A journal observes the imports of each process.
+            return
         from starling._resume.observing import hooks
 
         hooks.install_in_worker()
     imported_sources.recorder.tracks_variables = False
-    environment.prepare()
+    with environment.preparing():
+        if options.fork_server:
+            from starling._worker import fork_server
+
+            _attach(node_socket := fork_server.serve(node_socket))
     slot.serve(Connection(node_socket))
     ending.finish()
+
+
+def _attach(node_socket: socket.socket) -> None:
+    """Makes this process end with its node, and before it if memory runs out."""
+    ending.watch(node_socket, task_context.is_waiting_for_tasks)
+    _os.raise_oom_score()

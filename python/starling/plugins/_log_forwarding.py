@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 import uuid
 from typing import Any, Final
 
@@ -12,7 +13,12 @@ from starling.plugins.base import WorkerPlugin
 
 _TRUNCATED_CHARACTERS: Final = 2000
 """The length to which attributes are truncated if a record is too large for an event."""
-_THIS_PROCESS: Final = uuid.uuid4().hex
+_TOKEN: Final = uuid.uuid4().hex
+
+
+def _this_process() -> str:
+    """Forked processes have the same token."""
+    return f"{_TOKEN}-{os.getpid()}"
 
 
 class ForwardLogging(WorkerPlugin):
@@ -24,12 +30,12 @@ class ForwardLogging(WorkerPlugin):
     def __init__(self, logger_name: str | None, level: int | str = logging.NOTSET) -> None:
         self.name = f"forward-logging-{logger_name or '<root>'}"
         self._logger_name, self._level = logger_name, logging.Handler(level).level
-        self._origin = _THIS_PROCESS
+        self._origin = _this_process()
 
     def setup(self, worker: Any) -> None:
         self._handler = _EventHandler(worker, self.name, self._level)
         # The records of threads in the client's own process reach its loggers anyway.
-        if self._origin != _THIS_PROCESS:
+        if self._origin != _this_process():
             logging.getLogger(self._logger_name).addHandler(self._handler)
 
     def teardown(self, worker: Any) -> None:

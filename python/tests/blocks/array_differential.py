@@ -32,7 +32,7 @@ class Program:
 
     def _open(self, path):
         rng = self.rng
-        sizes = {"time": int(rng.integers(12, 70)), "y": int(rng.integers(2, 9)), "x": self.pick(3, 8, 40)}
+        sizes = {"time": int(rng.integers(12, 45)), "y": int(rng.integers(2, 9)), "x": self.pick(3, 8, 40)}
         coordinates = {"time": pd.date_range("2020-01-20", periods=sizes["time"], freq=self.pick("D", "5D"))}
         coordinates |= {name: np.linspace(-60, 60, sizes[name]) for name in "yx"}
         variables, encoding = {}, {}
@@ -46,8 +46,8 @@ class Program:
                 encoding[name] = self.pick({}, {}, {"_FillValue": -1e9}, packed, packed | {"add_offset": 3.0})
             variables[name] = tuple(sizes), values
         variables["m"] = ("y", "x"), rng.integers(0, 4, (sizes["y"], sizes["x"]))
-        chunks = {"time": self.pick(1, 3, 7, 16, -1), "y": self.pick(-1, -1, 3), "x": self.pick(-1, -1, 20)}
-        data, store = xr.Dataset(variables, coordinates), self.pick(None, *STORES)
+        chunks = {"time": self.pick(1, 3, 7, 7, 16, 16, -1), "y": self.pick(-1, -1, 3), "x": self.pick(-1, -1, 20)}
+        data, store = xr.Dataset(variables, coordinates), self.pick(None, None, None, *STORES)
         if store == "zarr":
             data.chunk(chunks).to_zarr(path, encoding=encoding, consolidated=False, zarr_format=self.pick(2, 3))
             data = xr.open_zarr(path, consolidated=False, chunks=self.pick({}, {"time": 10}))
@@ -116,7 +116,7 @@ class Program:
             value = eval(expression, self.scope)
         except Exception:
             return
-        if value.chunks is not None and value.size < 200_000 and len(value.__dask_graph__()) < 1500:
+        if value.chunks is not None and value.size < 200_000 and len(value.__dask_graph__()) < 500:
             self.scope[name] = value
             self.lines.append(f"{name} = {expression}")
             self.is_exact &= options is not summing

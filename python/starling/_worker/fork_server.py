@@ -1,0 +1,134 @@
+"""The fork server imports packages once, and forks the processes of tasks. `crates/pyhost/src/fork_server.rs` has the
+protocol.
+
+It runs no code of the user, opens no file of data, and has no threads. So a child differs from a new process only in
+the modules that it has.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import importlib
+import os
+import select
+import signal
+import socket
+import struct
+import sys
+import warnings
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from starling._clusters.deploy.program import IMPORTS_VARIABLE
+
+_IGNORED_SIGNALS: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2, signal.SIGXCPU)
+"""A batch system sends these to all processes of a job, whose tasks may then still finish."""
+_FORK_SAFE_THREAD: Final = "jemalloc_bg_thd"
+"""PyArrow's allocator starts it, and handles forks."""
+
+
+def serve(node: socket.socket) -> socket.socket:
+    """Returns only in a child, with its socket to the node."""
+    assert sys.platform == "linux"
+    handlers = {number: signal.signal(number, signal.SIG_IGN) for number in _IGNORED_SIGNALS}
+    try:
+        os.close(os.pidfd_open(os.getpid()))
+        for name in os.environ[IMPORTS_VARIABLE].split(","):
+            with contextlib.suppress(ModuleNotFoundError):
+                importlib.import_module(name.strip())
+        threads = [(it / "comm").read_text().strip() for it in Path("/proc/self/task").iterdir()]
+        if len(threads) - threads.count(_FORK_SAFE_THREAD) > 1:
+            os._exit(0)
+        # The children share these pages until they write to them, as a collection would.
+        gc.freeze()
+        sys.stdout.flush()
+        node.sendall(b"\1")
+    except Exception:
+        # The node starts processes by themselves, where a task reports the error of an import.
+        os._exit(0)
+    slot_socket = _Server(node).run()
+    for number, handler in handlers.items():
+        signal.signal(number, handler)
+    if (random := sys.modules.get("numpy.random")) is not None:
+        random.seed()
+    return slot_socket
+
+
+class _Server:
+    def __init__(self, node: socket.socket) -> None:
+        self._node, self._poller = node, select.poll()
+        # What to do once each descriptor is readable: that of a running child, or the status socket of one that has
+        # exited.
+        self._waiting: dict[int, Callable[[], object]] = {}
+        self._descriptors: set[int] = set()
+
+    def run(self) -> socket.socket:
+        """Exits once the node has closed its socket, and has heard of all children. Returns only in a child."""
+        self._poller.register(self._node, select.POLLIN)
+        while self._waiting or self._node.fileno() >= 0:
+            for descriptor, _ in self._poller.poll():
+                if descriptor in self._waiting:
+                    self._poller.unregister(descriptor)
+                    self._waiting.pop(descriptor)()
+                    self._descriptors.remove(descriptor)
+                    os.close(descriptor)
+                elif len(request := self._receive()) < 2:
+                    self._poller.unregister(self._node)
+                    self._node.close()
+                elif self._fork(*request):
+                    return socket.socket(fileno=request[0])
+        os._exit(0)
+
+    def _receive(self) -> list[int]:
+        try:
+            received = [it for _ in range(2) for it in socket.recv_fds(self._node, 1, 1)[1]]
+        except ConnectionError:
+            return []
+        for descriptor in received:
+            os.set_inheritable(descriptor, False)
+        return received
+
+    def _fork(self, slot_socket: int, status_socket: int) -> bool:
+        """True in the child."""
+        assert sys.platform == "linux"
+        self._descriptors.add(status_socket)
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore", DeprecationWarning)
+            try:
+                child = os.fork()
+            except OSError:
+                child = -1
+        if child == 0:
+            os.setpgid(0, 0)
+            self._node.close()
+            for descriptor in self._descriptors:
+                os.close(descriptor)
+            return True
+        os.close(slot_socket)
+        if child < 0:
+            self._descriptors.remove(status_socket)
+            os.close(status_socket)
+            return False
+        os.setpgid(child, child)
+        self._when_readable(os.pidfd_open(child), lambda: self._report_exit(child, status_socket))
+        _send(status_socket, child)
+        return False
+
+    def _report_exit(self, child: int, status_socket: int) -> None:
+        assert sys.platform == "linux"
+        ended = os.waitid(os.P_PID, child, os.WEXITED | os.WNOWAIT)
+        assert ended is not None
+        _send(status_socket, ended.si_status << 8 if ended.si_code == os.CLD_EXITED else ended.si_status)
+        self._when_readable(status_socket, lambda: os.waitpid(child, 0))
+
+    def _when_readable(self, descriptor: int, action: Callable[[], object]) -> None:
+        self._waiting[descriptor] = action
+        self._descriptors.add(descriptor)
+        self._poller.register(descriptor, select.POLLIN)
+
+
+def _send(status_socket: int, number: int) -> None:
+    with contextlib.suppress(ConnectionError):
+        os.write(status_socket, struct.pack("<i", number))

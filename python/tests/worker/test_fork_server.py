@@ -1,0 +1,85 @@
+"""The processes of tasks are forked from one that has imported the packages."""
+
+import os
+import signal
+import sys
+import time
+
+import psutil
+import pytest
+from waiting import TIMEOUT_SECONDS, until
+
+from starling import Client, KilledWorker
+from starling._clusters.deploy.program import shared_imports
+
+pytestmark = pytest.mark.linux_only
+
+
+def start(imports="numpy.random,no_such_package", **options):
+    return Client(n_workers=2, threads_per_worker=1, set_as_default=False, env={"STARLING_IMPORTS": imports}, **options)
+
+
+def describe():
+    """The process, whether it is forked, and a random number."""
+    is_forked = "--fork-server" in psutil.Process().parent().cmdline()
+    assert is_forked == ("numpy.random" in sys.modules)
+    assert (os.getpgrp(), signal.getsignal(signal.SIGUSR1) is signal.SIG_IGN) == (os.getpid(), False)
+    return os.getpid(), is_forked, __import__("numpy").random.random()
+
+
+def test_workers_share_the_imports_but_no_random_state_and_leave_no_process():
+    with start() as client:
+        (first, *_), (second, *_) = described = list(client.run(describe).values())
+        assert [it[1] for it in described] == [True, True]
+        assert described[0][2] != described[1][2]
+        server = psutil.Process(first).parent()
+        processes = [server, psutil.Process(first), psutil.Process(second)]
+        assert processes[2].parent() == server
+    until(lambda: not any(it.is_running() and it.status() != psutil.STATUS_ZOMBIE for it in processes))
+
+
+def test_a_crash_is_reported_with_its_status_and_a_cancelled_process_is_reaped():
+    with start() as client:
+        with pytest.raises(KilledWorker, match="SIGSEGV|signal 11"):
+            client.submit(lambda: os.kill(os.getpid(), signal.SIGSEGV)).result()
+        with pytest.raises(KilledWorker, match="7"):
+            client.submit(os._exit, 7).result()
+        process = psutil.Process(client.submit(describe).result()[0])
+        server = process.parent()
+        with pytest.raises(TimeoutError):
+            client.submit(time.sleep, TIMEOUT_SECONDS, task_timeout=0.2).result()
+        until(lambda: all(it.status() != psutil.STATUS_ZOMBIE for it in server.children()))
+
+
+def test_a_job_outlives_the_server():
+    with start() as client:
+        server = psutil.Process(client.submit(describe).result()[0]).parent()
+        futures = client.map(lambda number: time.sleep(0.05) or number, range(20))
+        server.kill()
+        assert client.gather(futures) == list(range(20))
+        assert client.submit(lambda: "--fork-server" in psutil.Process().cmdline()).result() is False
+
+
+def test_after_a_restart_or_with_own_variables_a_process_starts_by_itself():
+    with start() as client:
+        assert client.submit(describe, cores=1).result()[1] is False
+        client.restart()
+        assert client.submit(describe).result()[1] is False
+
+
+@pytest.mark.parametrize(
+    "source", ["import threading, time; threading.Thread(target=time.sleep, args=(99,)).start()", "1 / 0"]
+)
+def test_a_package_that_starts_a_thread_or_fails_is_not_forked(source, tmp_path, monkeypatch):
+    (tmp_path / "unsafe.py").write_text(source)
+    monkeypatch.syspath_prepend(tmp_path)
+    with start("numpy.random,unsafe") as client:
+        assert client.submit(describe).result()[1] is False
+
+
+def test_a_program_with_arrays_shares_their_packages_unless_those_have_threads(monkeypatch):
+    monkeypatch.setattr(sys, "modules", {"pandas": None})
+    assert shared_imports({}) == ""
+    sys.modules["xarray"] = None
+    assert shared_imports({}).startswith("dask.array,pandas,xarray,zarr,")
+    assert shared_imports({"OMP_NUM_THREADS": "4"}) == ""
