@@ -129,3 +129,12 @@ def test_a_check_that_fails_beside_the_query_discards_it(tmp_path, monkeypatch, 
     with pytest.warns(starling.NativeWarning, match="Max has changed"):
         assert dd.read_parquet(tmp_path / "rows.parquet").x.max().compute() == ROWS.x.max()
     assert (events, outcomes) == (["query", "Max"], {"declined": 1})
+
+
+def test_a_plan_that_tasks_run_needs_no_checks_of_the_rules(tmp_path, monkeypatch):
+    ROWS.to_parquet(tmp_path / "rows.parquet")
+    rows, probed = dd.read_parquet(tmp_path / "rows.parquet"), []
+    monkeypatch.setattr(self_checks, "_results", dict.fromkeys(self_checks.PROBES.keys() - {"Add"}))
+    monkeypatch.setattr(self_checks, "_run_probe", lambda name, _: probed.append(name))
+    (rows.x + 1).map_partitions(np.sqrt).sum().compute()
+    assert (probed, outcomes) == ([], {"declined": 1})

@@ -155,7 +155,8 @@ def make_optimistic_plan(request: PlanRequest) -> Plan:
     fragments = list(plan.fragments.values())
     if len(fragments) == 1 and fragments[0].goes_to_client and not (plan.python_tables or plan.python_steps):
         return replace(plan, postponed_checks=checks)
-    return make_plan(request) if any(map(find_change, checks)) else plan
+    # Tasks rely on none of these checks.
+    return make_plan(request) if (fragments or plan.write) and any(map(find_change, checks)) else plan
 
 
 def are_independent_writes(requests: Iterable[PlanRequest]) -> bool:
