@@ -1,5 +1,5 @@
-# Builds and tests the wheels, the sdist, the Debian packages and the images of a tag such as v0.1.0. They become
-# artifacts of the run: nothing is published.
+# Builds and tests the wheels, the sdist, the conda and Debian packages, the images and the Helm chart. For a tag such
+# as v0.2.0, it then publishes the wheels, the sdist, the image and the chart. CONTRIBUTING.md says what to set up.
 name: Release
 
 on:
@@ -30,6 +30,10 @@ jobs:
           number=$(python3 -c 'import sys, tomllib; print(tomllib.load(sys.stdin.buffer)["workspace"]["package"]["version"])' <Cargo.toml)
           if [ "$GITHUB_REF_TYPE" = tag ] && [ "$GITHUB_REF_NAME" != "v$number" ]; then
             echo "::error::the tag is $GITHUB_REF_NAME, but Cargo.toml has the version $number: change one of them"
+            exit 1
+          fi
+          if ! grep -qx "version: $number" deploy/helm/starling/Chart.yaml; then
+            echo "::error::deploy/helm/starling/Chart.yaml does not have the version $number: change it"
             exit 1
           fi
           echo "number=$number" >>"$GITHUB_OUTPUT"
@@ -123,3 +127,98 @@ jobs:
           name: image-${{ runner.arch }}
           path: starling-image.tar
           if-no-files-found: error
+
+  conda:
+    needs: wheel
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    steps:
+      - uses: actions/checkout@v5
+      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/download-artifact@v6
+        with:
+          name: wheel-${{ runner.os }}-${{ runner.arch }}
+          path: target/wheels
+      - run: deploy/conda/build target/wheels/*.whl
+      - uses: actions/upload-artifact@v6
+        with:
+          name: conda-${{ runner.arch }}
+          path: target/conda/channel/linux-*/*.conda
+          if-no-files-found: error
+
+  chart:
+    needs: version
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v5
+      - uses: mamba-org/setup-micromamba@v2
+      # Ubuntu lets only root make namespaces.
+      - run: sudo env "PATH=$PATH" deploy/check/helm
+
+  # PyPI never accepts a version twice, so nothing is published before everything has passed.
+  publish-python:
+    if: github.ref_type == 'tag'
+    needs: [wheel, sdist, debian, image, conda, chart]
+    runs-on: ubuntu-24.04
+    environment: release
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v6
+        with:
+          pattern: "{wheel-*,sdist}"
+          merge-multiple: true
+          path: dist
+      - uses: pypa/gh-action-pypi-publish@release/v1
+        with:
+          # A second run completes an upload that has failed halfway.
+          skip-existing: true
+
+  publish-image:
+    if: github.ref_type == 'tag' && vars.IMAGE_REPOSITORY != ''
+    needs: [version, wheel, sdist, debian, image, conda, chart]
+    runs-on: ubuntu-24.04
+    environment: release
+    permissions:
+      contents: read
+      packages: write
+    env:
+      REPOSITORY: ${{ vars.IMAGE_REPOSITORY }}
+      VERSION: ${{ needs.version.outputs.number }}
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/download-artifact@v6
+        with:
+          pattern: image-*
+          path: images
+      - name: Log in
+        env:
+          REGISTRY_USER: ${{ vars.REGISTRY_USER || github.actor }}
+          # The run's own token goes to no registry but GitHub's.
+          PASSWORD: ${{ secrets.REGISTRY_PASSWORD || (startsWith(vars.IMAGE_REPOSITORY, 'ghcr.io/') && github.token) || '' }}
+        run: |
+          if [ -z "$PASSWORD" ]; then
+            echo "::error::the registry of $REPOSITORY needs the variable REGISTRY_USER and the secret REGISTRY_PASSWORD"
+            exit 1
+          fi
+          docker login "${REPOSITORY%%/*}" --username "$REGISTRY_USER" --password-stdin <<<"$PASSWORD"
+          helm registry login "${REPOSITORY%%/*}" --username "$REGISTRY_USER" --password-stdin <<<"$PASSWORD"
+      - name: Push the tested images under one tag
+        run: |
+          tags=()
+          for folder in images/image-*; do
+            tag=$REPOSITORY:$VERSION-${folder##*-}
+            docker load --input "$folder/starling-image.tar"
+            docker tag "starling:$VERSION" "$tag"
+            docker push "$tag"
+            tags+=("$tag")
+          done
+          docker buildx imagetools create --tag "$REPOSITORY:$VERSION" "${tags[@]}"
+      - name: Push the chart, with that image as its default
+        run: |
+          yq --inplace '.image.repository = strenv(REPOSITORY)' deploy/helm/starling/values.yaml
+          helm package deploy/helm/starling
+          helm push "starling-chart-$VERSION.tgz" "oci://${REPOSITORY%/*}"

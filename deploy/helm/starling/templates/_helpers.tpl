@@ -1,0 +1,43 @@
+{{- define "starling.labels" -}}
+app.kubernetes.io/name: starling
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "starling.secretName" -}}
+{{ .Values.existingSecret | default .Release.Name | quote }}
+{{- end }}
+
+{{/* The host names of the schedulers, as a JSON list. Restarted pods get new addresses. */}}
+{{- define "starling.schedulers" -}}
+{{- $names := list }}
+{{- range until (int .Values.scheduler.replicas) }}
+{{- $names = append $names (printf "%s-%d.%s" $.Release.Name . $.Release.Name) }}
+{{- end }}
+{{- toJson $names }}
+{{- end }}
+
+{{- define "starling.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 8786
+  runAsGroup: 8786
+  fsGroup: 8786
+  seccompProfile: {type: RuntimeDefault}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "starling.container" -}}
+{{- $repository := required "no image is named: push one, and give --set image.repository=REGISTRY/starling" .Values.image.repository -}}
+image: {{ printf "%s:%s" $repository (.Values.image.tag | default .Chart.Version) | quote }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end }}
