@@ -60,6 +60,7 @@ nav:
       - dask-differences.md
       - python-limits.md
       - native-frames.md
+      - native-arrays.md
       - libraries.md
       - resume.md
       - python-state.md
@@ -92,6 +93,7 @@ nav:
       - security.md
       - deployment.md
       - ansible.md
+      - dask-clusters.md
       - batch-systems.md
       - mpi.md
       - sharing.md
@@ -133,5 +135,7 @@ nav:
       - internals/arrays.md
       - internals/python.md
       - internals/native-frames.md
+      - internals/blocks.md
       - internals/resume.md
+      - internals/takeover.md
       - internals/decisions.md
