@@ -281,7 +281,7 @@ ROTATING = [
         "deploy/check/htcondor target/debug/node",
         budget=30,
         needs=FULL,
-        turn=2,
+        turn=3,
         paths=("deploy/check/htcondor", "python/starling/batch", "python/tests/clusters/real_htcondor.py"),
     ),
     Step(
@@ -293,6 +293,30 @@ ROTATING = [
         locks=("dpkg",),
         turn=1,
         paths=("deploy/check/mpi", "python/starling/_clusters/servers", "python/tests/clusters/real_mpi.py"),
+    ),
+    Step(
+        "blocks",
+        "fast blocks with flox, Numba and Zarr",
+        "STARLING_PROGRAM=target/quick/starling-minimal python/tests/blocks/check",
+        budget=75,
+        needs=MINIMAL,
+        turn=2,
+        paths=("crates/pyhost/blocks", "python/starling/_blocks", "python/tests/blocks"),
+    ),
+    Step(
+        "takeover",
+        "Starling inside real Dask clusters",
+        "deploy/check/takeover dask target/quick/starling-minimal",
+        budget=90,
+        needs=MINIMAL,
+        locks=("dpkg",),
+        turn=3,
+        paths=(
+            "deploy/check/takeover",
+            "python/starling/_clusters/takeover",
+            "python/starling/_distributed/platforms.py",
+            "python/tests/clusters/takeover",
+        ),
     ),
     Step(
         "portable",
@@ -332,7 +356,7 @@ ROTATING = [
         "playbooks and manifests",
         "deploy/check/lint",
         budget=20,
-        turn=2,
+        turn=1,
         paths=("deploy",),
     ),
 ]
@@ -354,6 +378,15 @@ ON_REQUEST = [
     ),
     Step("all-libraries", "the programs of all libraries", "python/libraries/check", needs=FULL),
     Step("slurm", "jobs on a real Slurm", f"{AS_ROOT} deploy/check/slurm target/debug/node", needs=FULL, load=ALONE),
+    *(
+        Step(f"takeover-{suite}", purpose, f"deploy/check/takeover {suite} target/debug/node", needs=FULL, load=ALONE)
+        for suite, purpose in {
+            "faults": "Starling inside a Dask cluster, under outages and random kills",
+            "gateway": "Starling inside clusters of a real dask-gateway",
+            "kubernetes": "Starling inside clusters of Dask's operator, on a real API server",
+        }.items()
+    ),
+    Step("helm", "the chart and the manifests on a real API server", "deploy/check/helm", load=ALONE),
     Step(
         "platforms",
         "type checks for macOS and ARM, and an ARM node under QEMU",
