@@ -16,7 +16,7 @@ from starling._protocol.call_format import PickledCall, PickledFunction
 from starling._protocol.wire import Buffer
 from starling._resume.fingerprints import identity, rules
 from starling._resume.fingerprints.hashing import NUMBERS, Facts, Hasher
-from starling._resume.fingerprints.identity import Place, Traits
+from starling._resume.fingerprints.identity import NO_TRAITS, JournalEntry, Traits
 from starling._resume.fingerprints.rules import Call
 from starling._resume.journal import save_requests
 from starling._resume.journal.records import RECEIPT, digest, in_epoch
@@ -29,7 +29,6 @@ _PLAIN_DEPTH_MAX: Final = 4
 _NOT_PLAIN: Final = re.compile(rb"[\x93\x8f\x91](?:(?<=\x94\x93)|(?<=h.\x93)|(?<=j....\x93)|\x94)", re.DOTALL)
 """Matches the opcodes of a class, a function or a set in a pickle, and rarely a number."""
 _ON_ONE_WORKER: Final = "an impure task is restricted to one worker, whose state it may read or set"
-_NO_TRAITS: Final = Traits()
 _NEVER, _WANTED, _SHARED_DRAW = map(int, (Priority.NEVER, Priority.WANTED, Priority.SHARED_DRAW))
 
 
@@ -96,14 +95,14 @@ class ResumableCalls:
         obstacle = identity.OPTED_OUT if self._priority == _NEVER else traits.obstacle
         if self._is_for_one_worker(options):
             obstacle = _ON_ONE_WORKER
-        place = Place(prefix, 1)
+        entry = JournalEntry(prefix, 1)
         if not obstacle:
             token = hash(prefix) ^ hash(local)
             with job.lock:
                 occurrence = job.occurrences[token] = job.occurrences.get(token, -1) + 1
                 fingerprint = digest(prefix + local + b" %d" % occurrence if occurrence else prefix + local)
-                place = identity.locate(job, session, fingerprint, traits)
-            obstacle = job.contents.volatile.get(place.key)
+                entry = identity.locate(job, session, fingerprint, traits)
+            obstacle = job.contents.volatile.get(entry.key)
         if obstacle:
             request = identity.encode_save_request(
                 job, b"", _NEVER, save_requests.NO_FILES, rules.is_writer_obstacle(obstacle)
@@ -112,17 +111,17 @@ class ResumableCalls:
             task.fingerprint = obstacle
             job.count({obstacle: 1}, tasks=1)
             return task
-        record_key = place.value_key
+        record_key = entry.value_key
         saved = job.contents.values.get(record_key)
         if saved is not None and (loader := job.hits.loaders(session, [record_key], True).get(record_key)):
-            job.redo([place.effects] if place.effects else ())
+            job.redo([entry.effects] if entry.effects else ())
             call = call_format.pickle_call(call_format.pickle_function(loader.function), loader.args, loader.kwargs)
             task = session.submit(key, call, options)
             job.count(tasks=1, resumed=1)
         else:
             saved, priority = None, Priority.ALWAYS if traits.outputs else self._priority
-            files = KnownFiles(traits.paths, {place.key: traits.outputs} if traits.outputs else {})
-            request = identity.encode_save_request(job, place.receipt, priority, files, bool(traits.outputs))
+            files = KnownFiles(traits.paths, {entry.key: traits.outputs} if traits.outputs else {})
+            request = identity.encode_save_request(job, entry.receipt, priority, files, bool(traits.outputs))
             task = session.submit(key, self._function.call(arguments), options, save_request=request)
             job.count(tasks=1)
         # Only the dependents of the same draw may be resumed.
@@ -143,7 +142,7 @@ class ResumableCalls:
         is_plain = not inputs and len(pieces) == 1 and len(pieces[0]) <= _PLAIN_BYTES_MAX
         is_ordinary = not (common.has_rule or common.facts.paths or common.facts.obstacle)
         if is_plain and is_ordinary and common.has_numeric_keywords and NUMBERS.issuperset(map(type, args)):
-            return bytes(pieces[0]), _NO_TRAITS
+            return bytes(pieces[0]), NO_TRAITS
         hasher, traits = self._get_hasher(), Traits()
         if common.has_rule:
             futures = [it for it in args if hasattr(type(it), "_task")]
@@ -156,7 +155,7 @@ class ResumableCalls:
         encoded = hasher.encode(args, traits)
         if is_plain and not _NOT_PLAIN.search(pieces[0]):
             encoded = bytes(pieces[0])
-        return encoded, traits or _NO_TRAITS
+        return encoded, traits or NO_TRAITS
 
     def _compare_sample(self, local: bytes, is_hit: bool) -> None:
         self._has_sample, name = True, self._function.name

@@ -57,15 +57,11 @@ def run(run_program: Callable[[], None]) -> None:
             _finish()
         raise
     except KeyboardInterrupt:
-        _end_interrupted()
+        if (job := ClientBase._launcher_job) is not None:
+            announce(f"interrupted: the journal {job.root.location} is kept, so run the same command again to go on")
+        sys.exit(128 + signal.SIGINT)
     else:
         _finish()
-
-
-def _end_interrupted() -> NoReturn:
-    if (job := ClientBase._launcher_job) is not None:
-        announce(f"interrupted: the journal {job.root.location} is kept, so run the same command again to go on")
-    sys.exit(128 + signal.SIGINT)
 
 
 def _open(options: Options) -> JournalRun:

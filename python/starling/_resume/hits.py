@@ -7,19 +7,20 @@ import itertools
 import os
 import pickle
 import sys
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final
 
 from starling._core import plain_results
 from starling._core.session import Session
 from starling._protocol import call_format
 from starling._protocol.failure_kinds import FailureKind, classify
+from starling._resume.fingerprints.identity import JournalEntry
+from starling._resume.fingerprints.rules import Call
 from starling._resume.journal import loading
 from starling._resume.journal.executions import Execution
 from starling._resume.journal.records import NO_KEY, Extent
 from starling._resume.journal.save_requests import Outputs
 from starling._resume.observing import stamps
-from starling._resume.summary import Difference
 from starling.errors import ResumeError, StarlingError
 
 if TYPE_CHECKING:
@@ -30,23 +31,6 @@ _CALLS_PER_WORKER: Final = 4
 _VALUES_PER_CALL: Final = 2000
 _LOST_RECORD: Final = ""
 """Stands for the input that has changed if the record of a process's state is missing."""
-
-
-class Verdict(NamedTuple):
-    """Whether what a task has touched is still the same."""
-
-    epoch: int
-    difference: Difference | None = None
-    effects: Execution | None = None
-    """What must be redone if the task is skipped."""
-
-
-class Loader(NamedTuple):
-    """A call that returns a saved result."""
-
-    function: Callable[..., Any]
-    args: tuple[Any, ...]
-    kwargs: dict[str, Any]
 
 
 class Hits:
@@ -64,33 +48,42 @@ class Hits:
         # The first input that has changed in each state of a process, or in the states before it.
         self._states: dict[bytes, str | None] = {NO_KEY: None}
 
-    def judge(self, session: Session, key: bytes, outputs: Sequence[Outputs], names_files: bool) -> Verdict:
-        """A task without a record gets a new epoch, so a lost record can only cause a miss."""
+    def judge(self, session: Session, key: bytes, outputs: Sequence[Outputs], names_files: bool) -> JournalEntry:
+        """Decides whether what a task has touched is still the same, and adds any difference to the summary.
+
+        A task without a record gets a new epoch, so a lost record can only cause a miss.
+        """
         job = self._job
         if (history := self._contents.histories.get(key)) is None:
-            return Verdict(1 if self._contents.has_unobserved_runs and not (outputs or names_files) else job.run)
+            return JournalEntry(
+                key, 1 if self._contents.has_unobserved_runs and not (outputs or names_files) else job.run
+            )
         candidates = [it for it in history.executions if it.changes or it.outputs]
         self.submitted.update(candidates)
         for execution in history.executions:
             changed = self._find_changed(session, execution.inputs.items()) if execution.inputs else None
             if changed is not None or (changed := self._find_changed_state(session, execution.state)) is not None:
-                return Verdict(job.run, self._describe(changed))
+                self._note_changed_input(changed)
+                return JournalEntry(key, job.run)
         if outputs and (changed := _find_changed_output(history.executions[-1], key, outputs)):
-            return Verdict(job.run, Difference(changed, is_output=True))
+            job.summary.changed_outputs.add(changed)
+            return JournalEntry(key, job.run)
         lost = None
         if not candidates:
-            return Verdict(history.epoch)
+            return JournalEntry(key, history.epoch)
         # A task that two graphs have in common has its effects twice.
-        for execution in itertools.filterfalse(job.effects.is_claimed, candidates):
+        for execution in (it for it in candidates if it not in job.effects.claimed):
             if (lost := job.effects.find_lost_output(execution)) is None:
-                return Verdict(history.epoch, None, execution)
-        return Verdict(job.run, None if lost is None else Difference(lost, is_output=True))
+                return JournalEntry(key, history.epoch, execution)
+        if lost is not None:
+            job.summary.changed_outputs.add(lost)
+        return JournalEntry(key, job.run)
 
-    def _describe(self, key: str) -> Difference | None:
+    def _note_changed_input(self, key: str) -> None:
         kind, name = stamps.split(key)
-        if key == _LOST_RECORD or name in self._job.effects.appended or name in self._job.effects.written:
-            return None
-        return Difference({stamps.VARIABLE: "the variable ", stamps.MODULE: "the module "}.get(kind, "") + name)
+        if key != _LOST_RECORD and name not in self._job.effects.appended and name not in self._job.effects.written:
+            noun = {stamps.VARIABLE: "the variable ", stamps.MODULE: "the module "}.get(kind, "")
+            self._job.summary.changed_inputs.add(noun + name)
 
     def _find_changed(
         self, session: Session | None, inputs: Iterable[tuple[str, str]], is_kept: bool = False
@@ -123,7 +116,7 @@ class Hits:
         effects, found = self._job.effects, set()
         for path, file in () if self._job.has_changes() else effects.appended.items():
             creator = self._contents.executions.get(file.creator or NO_KEY)
-            if creator is not None and creator.is_reusable and not effects.is_claimed(creator):
+            if creator is not None and creator.is_reusable and creator not in effects.claimed:
                 found.update([path] * (self._find_changed(session, creator.inputs.items()) is None))
         return found
 
@@ -154,7 +147,7 @@ class Hits:
         """Called when the workers are set up."""
         self._variables = None
 
-    def loaders(self, session: Session, keys: Collection[bytes], expects_more: bool = False) -> dict[bytes, Loader]:
+    def loaders(self, session: Session, keys: Collection[bytes], expects_more: bool = False) -> dict[bytes, Call]:
         """The calls for those saved results that can be read. The others are dropped from the job's contents.
 
         This waits while workers verify the large ones. With `expects_more`, they verify all at once, in parallel.
@@ -176,17 +169,17 @@ class Hits:
                 values.pop(key, None)
         return found
 
-    def _loader(self, place: list[bytes] | Extent, module_names: Sequence[str]) -> Loader | None:
+    def _loader(self, place: list[bytes] | Extent, module_names: Sequence[str]) -> Call | None:
         classes = self._job.classes
         if isinstance(place, Extent):
             modules = [sys.modules[name] for name in module_names if name in sys.modules]
-            return Loader(loading.load, (self._job.folder.location, place, dict(classes), modules), {})
+            return Call(loading.load, (self._job.folder.location, place, dict(classes), modules), {})
         head, buffers = place[0], list(map(bytearray, place[1:]))
         if loading.CLASS_BY_VALUE not in head or not classes:
-            return Loader(pickle.loads, (head,), {"buffers": buffers} if buffers else {})
+            return Call(pickle.loads, (head,), {"buffers": buffers} if buffers else {})
         if self._job.old_workers.are_present:
             return None
-        return Loader(loading.unpickle, ([head, *buffers], dict(classes)), {})
+        return Call(loading.unpickle, ([head, *buffers], dict(classes)), {})
 
     def _verify(self, session: Session, extents: Mapping[bytes, Extent]) -> None:
         """Workers read the values, since they must be able to, and together are faster than the client. These calls
@@ -234,10 +227,8 @@ class Hits:
 
 def _find_changed_output(execution: Execution, key: bytes, outputs: Sequence[Outputs]) -> str | None:
     for each, saved in itertools.zip_longest(outputs, execution.writes.get(key.hex(), ())[: len(outputs)]):
-        try:
+        with contextlib.suppress(Exception):
             if each.is_intact(saved):
                 continue
-        except Exception:
-            pass
         return each.name
     return None

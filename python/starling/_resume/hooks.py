@@ -41,8 +41,10 @@ def _install() -> None:
 def _write(wrapper: str, write: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     if (client := find_resumable_client()) is None or (job := client._active_job()) is None:
         return write(*args, **kwargs)
-    from starling._resume.dask_io.run import Run
+    from starling._resume.dask_io.writer_context import WriterContext
 
     module, name = wrapper.split(".")
     function = getattr(importlib.import_module(f"starling._resume.dask_io.{module}"), name)
-    return Run(job, client._fingerprint_collections).call(function, write, patching.bind_call(write, args, kwargs))
+    return WriterContext(job, client._fingerprint_collections).call(
+        function, write, patching.bind_call(write, args, kwargs)
+    )

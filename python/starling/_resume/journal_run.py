@@ -13,7 +13,6 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from starling._core.background_warnings import show_warning
 from starling._core.sizes import parse_bytes
 from starling._protocol.error_format import CONTROL_ESCAPES
 from starling._resume import target_notes
@@ -31,7 +30,7 @@ from starling._resume.observing import hooks, observer, stamps
 from starling._resume.observing.script import ScriptMemory
 from starling._resume.old_workers import OldWorkers
 from starling._resume.program import Program
-from starling._resume.summary import Difference, Summary, announce, counted
+from starling._resume.summary import Summary, announce, counted, warn
 from starling._resume.undo.effects import Effects
 from starling._resume.undo.policy import UndoPolicy
 from starling.errors import ResumeError
@@ -60,6 +59,9 @@ class JournalRun:
     """Opens a journal. Raises `ResumeError` if that is in use or unsafe, or if its program or environment was
     another."""
 
+    files: FileTracker
+    """Set by the first client, which also sets `has_client`."""
+
     def __init__(self, options: Options) -> None:
         if options.resume_anyway and options.start_over:
             raise ValueError("resuming anyway and starting over exclude each other: choose one")
@@ -77,8 +79,6 @@ class JournalRun:
         """A cache of `calls.py`."""
         self.publish: Callable[[JournalRun], None] | None = None
         """Called every few seconds if the summary has changed."""
-        self.files: FileTracker | None = None
-        """Set by the first client."""
         self.may_keep_state = False
         """True once this run has submitted code of the user that can keep what it reads for later tasks."""
         self.is_edited = False
@@ -197,7 +197,7 @@ class JournalRun:
         if unseen := sorted({*observed, *self._manifest.entries["unseen"]}):
             announce(f"not checked for changes: {_enumerate(unseen)}")
         if self.contents.has_unobserved_runs:
-            show_warning(
+            warn(
                 f"the journal {self.root.location} was written by a release that did not observe what tasks read: only "
                 "the files that they name are checked. If other inputs have changed, use --start-over (start_over=True)"
             )
@@ -339,10 +339,6 @@ class JournalRun:
         with self._counting:
             self.summary.add(reasons, counts)
 
-    def note_difference(self, difference: Difference | None) -> None:
-        if difference is not None:
-            (self.summary.changed_outputs if difference.is_output else self.summary.changed_inputs).add(difference.name)
-
     def has_changes(self) -> bool:
         """True if the program or its inputs are known to differ from those of an earlier run."""
         return self.is_edited or bool(self.summary.changed_inputs)
@@ -359,8 +355,7 @@ class JournalRun:
         with self._counting:
             was_saving, self.is_saving = self.is_saving, False
         if was_saving and not self._is_finished:
-            text = f"no more results are saved in the journal {self.root.location}: {reason}. The job continues"
-            show_warning(text.translate(CONTROL_ESCAPES))
+            warn(f"no more results are saved in the journal {self.root.location}: {reason}. The job continues")
 
     def handle_event(self, event: tuple[float, Any]) -> None:
         """Handles an event of `JOURNAL_TOPIC`, which the workers of all jobs send."""
@@ -374,8 +369,7 @@ class JournalRun:
             self.stop_saving(reason)
         elif not self._has_reported_outage:
             self._has_reported_outage = True
-            text = f"results wait to be saved in the journal {self.root.location}: {reason}. The job continues"
-            show_warning(text.translate(CONTROL_ESCAPES))
+            warn(f"results wait to be saved in the journal {self.root.location}: {reason}. The job continues")
 
     def _serve(self) -> None:
         observer.this_thread.is_busy = True
@@ -435,8 +429,8 @@ class JournalRun:
         if self._is_finished or not self.belongs_to_process():
             return
         self.undo.check_finish()
-        if self.files is not None:
-            self.files.finish(self)
+        if self.has_client:
+            self.files.finish()
         self._is_finished = True
         with self._explaining_errors():
             lease = self._lease if self._end_run() else self._acquire()

@@ -59,7 +59,10 @@ class Manifest:
         modules, found = sys.modules.copy(), []
         self._module_count = len(modules)
         for name in modules.keys() - self._seen:
-            found += self._add_module(name, variables_of(modules[name]).get("__file__"))
+            self._seen.add(name)
+            path: Any = variables_of(modules[name]).get("__file__")
+            if name.partition(".")[0] not in _NOT_USERS and is_users_file(path):
+                found += self._add_file(name, os.path.abspath(path))
         return found
 
     def compare_observed(self, inputs: Iterable[tuple[str, str]], script: str | None) -> list[str]:
@@ -88,20 +91,10 @@ class Manifest:
             self.entries["unseen"].append(description)
             self.is_saved = False
 
-    def _add_module(self, name: str, path: object) -> list[str]:
-        if name in self._seen:
-            return []
-        self._seen.add(name)
-        if name.partition(".")[0] in _NOT_USERS or not isinstance(path, str) or not is_users_file(path):
-            return []
-        return self._add_file(name, os.path.abspath(path))
-
     def _add_file(self, name: str, path: str) -> list[str]:
-        try:
-            with open(path, "rb") as file:
-                entry = [path, digest(file.read()).hex()]
-        except OSError:
+        if (source := stamps.read_bytes(path)) is None:
             return []
+        entry = [path, digest(source).hex()]
         before, self.entries["modules"][name] = self.entries["modules"].get(name), entry
         self.is_saved &= before == entry
         return [f"the module {name} has changed ({path})"] if before is not None and before[1] != entry[1] else []

@@ -20,7 +20,7 @@ from starling._graph.lookup import look_up_futures
 from starling._graph.target import Target
 from starling._resume.fingerprints import identity, rules
 from starling._resume.fingerprints.describing import NOT_A_TASK, Describer
-from starling._resume.fingerprints.identity import Place, Traits
+from starling._resume.fingerprints.identity import NO_TRAITS, JournalEntry, Traits
 from starling._resume.journal import records
 from starling._resume.journal.records import RECEIPT, Kind, digest, in_epoch
 from starling._resume.journal.save_requests import NO_FILES, KnownFiles, Priority
@@ -30,7 +30,6 @@ from starling.future import Future
 _ALWAYS_SAVED_DEPENDENTS_MIN: Final = 8
 """Saving an impure result that so many tasks take costs little beside sending it to them."""
 _REDRAWN: Final = "an impure task that they depend on had to run again; dask.annotate(resume=True) always saves it"
-_NO_TRAITS: Final = Traits()
 
 
 class ResumePlan:
@@ -47,8 +46,7 @@ class ResumePlan:
             self._tasks = describer.describe_all(graph.wanted)
         except Exception as error:
             # The graph can still be computed.
-            unknown = Traits()
-            unknown.obstacle = f"the graph cannot be hashed ({error!r})"
+            unknown = Traits(obstacle=f"the graph cannot be hashed ({error!r})")
             self._tasks = dict.fromkeys(graph.wanted, (b"", (), unknown))
         self._has_user_code = describer.hasher.has_user_code
         job.check_environment()
@@ -58,7 +56,7 @@ class ResumePlan:
         """The key in the journal of each resumable task."""
         self._obstacles: dict[Key, str] = {}
         self._suffixes: dict[Key, bytes] = {}
-        self._places: dict[Key, Place] = {}
+        self._entries: dict[Key, JournalEntry] = {}
         """In a first run, only for the tasks that have files."""
         self._files: dict[Key, Traits] = {}
         self._without_request: dict[Key, Sequence[Key]] = {}
@@ -134,7 +132,7 @@ class ResumePlan:
             elif key in self._suffixes:
                 fingerprint = digest(fingerprint + self._suffixes[key])
             if is_resuming or (traits is not None and (traits.paths or traits.outputs or traits.input_stamps)):
-                self._assign_with_history(key, fingerprint, traits or _NO_TRAITS)
+                self._assign_with_history(key, fingerprint, traits or NO_TRAITS)
             else:
                 fingerprints[key] = record_keys[key] = fingerprint
             if traits is not None and traits.is_impure:
@@ -158,21 +156,21 @@ class ResumePlan:
 
     def _with_data_paths(self, traits: Traits | None, inputs: Iterable[Key]) -> Traits:
         """The paths in a value are arguments of the tasks that take it."""
-        merged = Traits().merge(traits or _NO_TRAITS)
+        merged = Traits().merge(traits or NO_TRAITS)
         for name in inputs:
-            merged.update(self._data_paths.get(name, _NO_TRAITS))
+            merged.update(self._data_paths.get(name, NO_TRAITS))
         return merged
 
     def _assign_with_history(self, key: Key, fingerprint: bytes, traits: Traits) -> None:
         job, contents = self._job, self._job.contents
-        place = self._places[key] = identity.locate(job, self._session, fingerprint, traits)
-        record_key = place.value_key
+        entry = self._entries[key] = identity.locate(job, self._session, fingerprint, traits)
+        record_key = entry.value_key
         if traits.paths or traits.outputs:
             self._files[key] = traits
-        if place.effects is not None and not self._redrawn:
-            job.effects.planned.update(place.effects.outputs)
-        if place.key in contents.volatile:
-            self._obstacles[key] = contents.volatile[place.key]
+        if entry.effects is not None and not self._redrawn:
+            job.effects.planned.update(entry.effects.outputs)
+        if entry.key in contents.volatile:
+            self._obstacles[key] = contents.volatile[entry.key]
             self._fingerprints.pop(key, None)
             self._keys.pop(key, None)
             return
@@ -200,10 +198,9 @@ class ResumePlan:
             job.has_other_tasks |= lost_hits > 0
             self._redo_effects(needed)
         self._without_request = {key: self._tasks[key][1] for key in (needed if job.is_resuming else self._tasks)}
-        if job.files is not None:
-            writes = {key: it.outputs for key, (_, _, it) in self._tasks.items() if it is not None and it.outputs}
-            pending = [output for key in (running if writes else ()) for output in writes.pop(key, ())]
-            job.files.prepare_writes(pending, list(itertools.chain.from_iterable(writes.values())))
+        writes = {key: it.outputs for key, (_, _, it) in self._tasks.items() if it is not None and it.outputs}
+        pending = [output for key in (running if writes else ()) for output in writes.pop(key, ())]
+        job.files.prepare_writes(pending, list(itertools.chain.from_iterable(writes.values())))
         reasons.update(obstacles[key] for key in (running if obstacles else ()) if key in obstacles)
         differing = set(filter(self._differs, describer.samples))
         keys = (key for key in (running if differing else ()) if key in differing)
@@ -215,7 +212,7 @@ class ResumePlan:
         job.writer.flush()
 
     def _redo_effects(self, running: set[Key]) -> None:
-        effects = {key: it.effects for key, it in self._places.items() if it.effects is not None}
+        effects = {key: it.effects for key, it in self._entries.items() if it.effects is not None}
         repeated = {it for key, it in effects.items() if key in running}
         skipped = set(effects.values()) - repeated
         self._job.redo(sorted(skipped, key=lambda it: it.changes[0].time if it.changes else 0))
@@ -310,16 +307,16 @@ class ResumePlan:
             named = Traits()
             for step in known:
                 named.update(self._files[step])
-            outputs = {self._places[it].key: self._files[it].outputs for it in known if self._files[it].outputs}
+            outputs = {self._entries[it].key: self._files[it].outputs for it in known if self._files[it].outputs}
             files = KnownFiles(named.paths, outputs)
         is_writer = bool(self._writers) and not self._writers.isdisjoint(steps)
         return identity.encode_save_request(self._job, self._receipts_of(steps), priority, files, is_writer)
 
     def _receipts_of(self, keys: Iterable[Key]) -> bytes:
-        places, record_keys = self._places, self._keys
+        entries, record_keys = self._entries, self._keys
         return b"".join(
             [
-                places[it].receipt if it in places else RECEIPT.pack(record_keys[it], 1)
+                entries[it].receipt if it in entries else RECEIPT.pack(record_keys[it], 1)
                 for it in keys
                 if it in record_keys
             ]

@@ -41,10 +41,8 @@ class Recording:
         self._states: dict[bytes, list[Any]] = {}
         if self._request.pickled_files:
             self._prepare_files()
-        if task_context.client_threads:
-            task_context.client_threads.discard(self._thread)
-        if zarr_writes.writing_threads:
-            zarr_writes.writing_threads.discard(self._thread)
+        task_context.client_threads.discard(self._thread)
+        zarr_writes.writing_threads.discard(self._thread)
         observer.running[self._thread] = self
         self._started = time.perf_counter()
 
@@ -107,13 +105,13 @@ class Recording:
             self._stream.writer.flush()
 
     def _find_obstacle(self) -> str | None:
-        if task_context.client_threads and self._thread in task_context.client_threads:
+        if self._thread in task_context.client_threads:
             return "a task uses a client, a queue, a variable or an event"
-        if zarr_writes.writing_threads and self._thread in zarr_writes.writing_threads and not self._files.outputs:
+        if self._thread in zarr_writes.writing_threads and not self._files.outputs:
             return zarr_writes.REASON
         if observer.open_outputs or (self._accesses is not None and self._accesses.has_changes):
             with Unobserved():
-                if path := observer.find_open_output(self._accesses.written_paths if self._accesses else ()):
+                if path := observer.find_open_output(self._accesses.written if self._accesses else ()):
                     return f"{path} stays open for writing after its task"
         return self._obstacle or (self._accesses and self._accesses.obstacle) or None
 

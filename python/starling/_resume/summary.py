@@ -6,8 +6,9 @@ import dataclasses
 import os
 import sys
 from collections.abc import Collection, Mapping
-from typing import Final, NamedTuple
+from typing import Final
 
+from starling._core.background_warnings import show_warning
 from starling._protocol.error_format import CONTROL_ESCAPES
 from starling.errors import ResumeError
 
@@ -17,16 +18,9 @@ _REASONS_MAX: Final = 20
 _NAMES_MAX: Final = 4
 
 
-class Difference(NamedTuple):
-    """A file or variable for whose sake a task runs again."""
-
-    name: str
-    is_output: bool = False
-
-
 @dataclasses.dataclass
 class Summary:
-    """The counts of one run. Only `JournalRun` changes it."""
+    """The counts of one run, and the files and variables for whose sake tasks run again."""
 
     run: int = 1
     tasks: int = 0
@@ -87,3 +81,7 @@ def overwritten_inputs(paths: Collection[str]) -> ResumeError:
 
 def announce(text: str) -> None:
     print(f"starling: {text.translate(CONTROL_ESCAPES)}", file=sys.stderr, flush=True)
+
+
+def warn(text: str) -> None:
+    show_warning(text.translate(CONTROL_ESCAPES))

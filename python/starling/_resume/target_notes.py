@@ -6,11 +6,9 @@ import contextlib
 from collections.abc import Iterable
 from typing import Final
 
-from starling._core.background_warnings import show_warning
-from starling._protocol.error_format import CONTROL_ESCAPES
 from starling._resume.journal import contents
 from starling._resume.journal.folder import Folder
-from starling._resume.summary import enumerate_files
+from starling._resume.summary import enumerate_files, warn
 from starling._resume.undo.effects import Effects
 from starling.errors import ResumeError
 
@@ -37,5 +35,4 @@ def prepare_discarding(folder: Folder) -> None:
         effects.discard(None)
         if names := find(APPENDED, job.notes.values()) + appended:
             targets = enumerate_files(names)
-            text = f"the discarded job has appended to {targets}: unless its rows were removed, this run repeats them"
-            show_warning(text.translate(CONTROL_ESCAPES))
+            warn(f"the discarded job has appended to {targets}: unless its rows were removed, this run repeats them")

@@ -65,7 +65,7 @@ class ResumeMethods(ClientBase):
         if location is not None and (job is None or open_folder(location).location != job.root.location):
             job = JournalRun(Options(location, limit, resume_anyway, start_over))
         assert job is not None
-        if job.files is None:
+        if not job.has_client:
             rule_tables.install(job)
         self._job, job.has_client = job, True
         job.publish = functools.partial(_publish_summary, self._session)

@@ -9,33 +9,24 @@ import dataclasses
 import fnmatch
 import glob
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from inspect import BoundArguments
+from typing import Any
 
 from starling._resume.dask_io.location import Location
-from starling._resume.dask_io.run import Run
 from starling._resume.dask_io.targets import Mode, Target, WriteCall
+from starling._resume.dask_io.writer_context import WriterContext
 from starling._resume.summary import START_OVER
 from starling.errors import ResumeError
 
-if TYPE_CHECKING:
-    from inspect import BoundArguments
 
-
-class _Output(NamedTuple):
-    target: Target
-    measure: Callable[[], int]
-    """Returns a size that grows with each append, or -1 if there is no output."""
-    unit: str
-
-
-def write_csv(run: Run, write: Callable[..., Any], call: BoundArguments) -> Any:
+def write_csv(context: WriterContext, write: Callable[..., Any], call: BoundArguments) -> Any:
     from fsspec.core import get_fs_token_paths
 
     arguments = call.arguments
     mode, filename = arguments["mode"], arguments["filename"]
     options = arguments["storage_options"]
     first = Location.parse(filename[0] if isinstance(filename, (list, tuple)) else filename, options)
-    target = run.files.targets.open(first)
+    target = context.job.files.targets.open(first)
     if "w" in mode or arguments["single_file"]:
         files = [first]
     else:
@@ -43,20 +34,19 @@ def write_csv(run: Run, write: Callable[..., Any], call: BoundArguments) -> Any:
         fs, _, paths = get_fs_token_paths(filename, mode, count, arguments["name_function"], options)
         files = [Location.of(path, fs) for path in paths]
     if "a" in mode:
-        output = _Output(target, lambda: sum((it.stamp() or (0,))[0] for it in files), "bytes")
-        return _append_once(run, output, write, call)
+        return _append_once(context, target, lambda: sum((it.stamp() or (0,))[0] for it in files), "bytes", write, call)
     if "x" in mode and "created" in target.earlier_flags and not target.is_truncated:
         arguments["mode"] = mode.replace("x", "w")
     elif "x" in mode and not any(file.stamp() for file in files):
-        target.set_flag("created")
+        target.set_flags("created")
     target.is_truncated = True
     return write(*call.args, **call.kwargs)
 
 
-def write_hdf(run: Run, write: Callable[..., Any], call: BoundArguments) -> Any:
+def write_hdf(context: WriterContext, write: Callable[..., Any], call: BoundArguments) -> Any:
     arguments = call.arguments
     file = Location.of(str(getattr(arguments["path"], "filename", arguments["path"])))
-    target = run.files.targets.open(file.join(str(arguments["key"])))
+    target = context.job.files.targets.open(file.join(str(arguments["key"])))
 
     def count_rows() -> int:
         import pandas as pd
@@ -69,12 +59,12 @@ def write_hdf(run: Run, write: Callable[..., Any], call: BoundArguments) -> Any:
         return int(sum(counts)) if counts else -1
 
     if arguments["append"] and arguments["mode"] != "w":
-        return _append_once(run, _Output(target, count_rows, "rows"), write, call)
+        return _append_once(context, target, count_rows, "rows", write, call)
     target.is_truncated = True
     return write(*call.args, **call.kwargs)
 
 
-def write_sql(run: Run, write: Callable[..., Any], call: BoundArguments) -> Any:
+def write_sql(context: WriterContext, write: Callable[..., Any], call: BoundArguments) -> Any:
     arguments = call.arguments
     if not isinstance(uri := arguments["uri"], str):
         return write(*call.args, **call.kwargs)
@@ -94,21 +84,28 @@ def write_sql(run: Run, write: Callable[..., Any], call: BoundArguments) -> Any:
             engine.dispose()
 
     # The password may be renewed, and this form leaves it out.
-    target = run.files.targets.open(Location(f"{sqlalchemy.make_url(uri)!r} {schema} {name}"))
+    target = context.job.files.targets.open(Location(f"{sqlalchemy.make_url(uri)!r} {schema} {name}"))
     target.label = f"the table {name!r}"
     if arguments["if_exists"] == "replace":
         target.is_truncated = True
         return write(*call.args, **call.kwargs)
-    return _append_once(run, _Output(target, count_rows, "rows"), write, call)
+    return _append_once(context, target, count_rows, "rows", write, call)
 
 
-def _append_once(run: Run, output: _Output, write: Callable[..., Any], call: BoundArguments) -> Any:
-    target = output.target
+def _append_once(
+    context: WriterContext,
+    target: Target,
+    measure: Callable[[], int],
+    unit: str,
+    write: Callable[..., Any],
+    call: BoundArguments,
+) -> Any:
+    """`measure` returns a size that grows with each append, or -1 if there is no output."""
     if target.is_truncated:
         return write(*call.args, **call.kwargs)
-    run.files.refuse_unknown_append(target)
-    earlier, size = target.earlier_call, output.measure()
-    source = run.fingerprint([call.arguments["df"]], with_stamps=True)
+    context.job.files.refuse_unknown_append(target)
+    earlier, size = target.earlier_call, measure()
+    source = context.fingerprint([call.arguments["df"]], with_stamps=True)
     if earlier is not None and size > earlier.details["size"]:
         is_finished = "result" in earlier.details and size >= earlier.details["final_size"]
         is_repeated = is_finished and earlier.has_source(source)
@@ -117,7 +114,7 @@ def _append_once(run: Run, output: _Output, write: Callable[..., Any], call: Bou
             target.record_call(earlier)
             return earlier.details["result"]
         before = earlier.details["size"]
-        state = " (it did not exist)" if before < 0 else f" (it had {before:,} {output.unit})"
+        state = " (it did not exist)" if before < 0 else f" (it had {before:,} {unit})"
         data = "several times" if is_repeated else "other data" if is_finished else "a part of the data"
         raise ResumeError(
             f"an earlier run has appended {data} to {target.label}, "
@@ -128,6 +125,6 @@ def _append_once(run: Run, output: _Output, write: Callable[..., Any], call: Bou
     target.record_call(record)
     result = write(*call.args, **call.kwargs)
     if call.arguments["compute"]:
-        details = {**record.details, "final_size": output.measure(), "result": result}
+        details = {**record.details, "final_size": measure(), "result": result}
         target.amend_call(dataclasses.replace(record, details=details))
     return result

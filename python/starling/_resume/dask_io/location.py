@@ -12,6 +12,8 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from starling._resume.observing.stamps import sync_file
+
 Stamp: TypeAlias = tuple[int, int | str]
 """A file's size, and its modification time or ETag."""
 
@@ -94,15 +96,13 @@ class Location(NamedTuple):
     def read(self) -> bytes | None:
         """None if the file is missing."""
         try:
-            with open(self.path, "rb") if self.fs is None else self._open_uncached() as file:
+            if self.fs is not None:
+                self.fs.invalidate_cache(self.path)
+            with (open if self.fs is None else self.fs.open)(self.path, "rb") as file:
                 content: bytes = file.read()
         except (FileNotFoundError, NotADirectoryError):
             return None
         return content
-
-    def _open_uncached(self) -> Any:
-        self.fs.invalidate_cache(self.path)
-        return self.fs.open(self.path, "rb")
 
     def write(self, content: bytes) -> None:
         """Replaces the file atomically."""
@@ -150,11 +150,7 @@ class Location(NamedTuple):
         """
         stamps = {name: self.join(name).stamp() for name in names}
         for name in filter(stamps.get, stamps) if self.fs is None else ():
-            descriptor = os.open(self.join(name).path, os.O_RDONLY)
-            try:
-                os.fsync(descriptor)
-            finally:
-                os.close(descriptor)
+            sync_file(self.join(name).path)
         return stamps
 
 

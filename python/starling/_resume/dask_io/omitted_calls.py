@@ -7,12 +7,10 @@ import posixpath
 from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Final
 
-from starling._core.background_warnings import show_warning
-from starling._protocol.error_format import CONTROL_ESCAPES
 from starling._resume import target_notes
 from starling._resume.dask_io.location import Location
 from starling._resume.dask_io.targets import Target, Targets
-from starling._resume.summary import FINISH_ANYWAY, enumerate_files
+from starling._resume.summary import FINISH_ANYWAY, enumerate_files, warn
 from starling.errors import ResumeError
 
 if TYPE_CHECKING:
@@ -42,7 +40,7 @@ class OmittedCalls:
 
     def _current(self, targets: list[Target]) -> Iterator[Target]:
         """Those that still have what the earlier runs have written, in their present state."""
-        for target in (self._targets.find(it.url) or it for it in targets):
+        for target in (self._targets.get(it.url, it) for it in targets):
             if not (target.is_recreated or target.is_truncated) and (
                 "://" in target.url or os.path.lexists(target.url)
             ):
@@ -81,11 +79,10 @@ class OmittedCalls:
             )
         # Without the call, the credentials for a listing are unknown.
         if remote := [it.url for it in self._current(self._earlier) if "://" in it.url and self._omits_lazy_call(it)]:
-            text = (
+            warn(
                 f"an earlier run has begun a write to {enumerate_files(remote)} with compute=False, and this run has "
                 "not repeated it: check that it is complete"
             )
-            show_warning(text.translate(CONTROL_ESCAPES))
 
 
 def _file_names(target: Target) -> set[str]:

@@ -12,7 +12,7 @@ from starling._resume.dask_io.location import Location, hidden_name, submission
 
 
 class Files:
-    """Files whose names are known in advance. It implements `save requests.Outputs`, and so do its subclasses."""
+    """Files whose names are known in advance. It implements `save_requests.Outputs`, and so do its subclasses."""
 
     def __init__(self, folder: Location, names: Sequence[str], is_verifiable: bool = True) -> None:
         self.folder, self.names, self.is_verifiable = folder, list(names), is_verifiable

@@ -13,7 +13,8 @@ import io
 import json
 import posixpath
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from inspect import BoundArguments
+from typing import Any, Final
 
 import pyarrow.parquet as pq
 from fsspec.utils import stringify_path
@@ -21,33 +22,30 @@ from fsspec.utils import stringify_path
 from starling._dask_compat.frames import ArrowDatasetEngine
 from starling._resume.dask_io.location import Location
 from starling._resume.dask_io.outputs import dataset_id
-from starling._resume.dask_io.run import Run
 from starling._resume.dask_io.targets import Mode, Target, WriteCall
 from starling._resume.dask_io.tracker import earlier_manifests
 from starling._resume.dask_io.write_rules import parquet_file_name
+from starling._resume.dask_io.writer_context import WriterContext
 from starling._resume.summary import START_OVER, enumerate_files
 from starling.errors import ResumeError
-
-if TYPE_CHECKING:
-    from inspect import BoundArguments
 
 _FIXED_NAMES_MAX: Final = 1000
 """Each task carries the table of names, so a longer one is made only if `name_function` is seen to vary."""
 
 
-def write_parquet(run: Run, write: Callable[..., Any], call: BoundArguments) -> Any:
+def write_parquet(context: WriterContext, write: Callable[..., Any], call: BoundArguments) -> Any:
     arguments = call.arguments
     if arguments["overwrite"] and arguments["append"]:
         return write(*call.args, **call.kwargs)
     options: tuple[Any, ...] = arguments["filesystem"], {}, {}, arguments["storage_options"]
     fs, (path, *_), *_ = ArrowDatasetEngine.extract_filesystem(stringify_path(arguments["path"]), *options)
-    target = run.open_target(Location.of(path, fs))
+    target = context.open_target(Location.of(path, fs))
     if target.call_count == 0 and target.earlier_calls:
         target.set_leftovers(dict(target.location.walk()))
     should_compute, arguments["compute"] = arguments["compute"], False
     begin = _overwrite if arguments["overwrite"] else _append if arguments["append"] else _add_files
     earlier = target.earlier_call
-    lazy_write = begin(run, target, lambda: write(*call.args, **call.kwargs), arguments)
+    lazy_write = begin(context, target, lambda: write(*call.args, **call.kwargs), arguments)
     # Otherwise the program may be skipping the calls that have finished.
     if target.is_recreated or (earlier and earlier.has_source(target.earlier_calls[target.call_count - 1].source)):
         target.hide_leftovers(_files_of(target, target.remaining_calls))
@@ -62,8 +60,8 @@ def write_parquet(run: Run, write: Callable[..., Any], call: BoundArguments) -> 
     return result
 
 
-def _overwrite(run: Run, target: Target, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
-    run.files.refuse_replacing_input(target)
+def _overwrite(context: WriterContext, target: Target, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
+    context.job.files.refuse_replacing_input(target)
     if not target.can_keep_files:
         target.forget_remaining_calls()
         target.set_leftovers({})
@@ -73,13 +71,13 @@ def _overwrite(run: Run, target: Target, write: Callable[[], Any], arguments: di
     return _record(target, write(), WriteCall(Mode.REPLACE), (), target.leftovers.keys() - later_files)
 
 
-def _append(run: Run, target: Target, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
-    run.files.refuse_unknown_append(target)
-    earlier, source = target.earlier_call, None if target.is_recreated else run.fingerprint([arguments["df"]])
+def _append(context: WriterContext, target: Target, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
+    context.job.files.refuse_unknown_append(target)
+    earlier, source = target.earlier_call, None if target.is_recreated else context.fingerprint([arguments["df"]])
     files = dict(target.location.walk())
     remaining = _files_of(target, target.remaining_calls)
     added = {name for name in remaining if name in target.hidden or files.get(name) == target.leftovers[name]}
-    run.files.refuse_reading(target, added if target.call_count == 0 else ())
+    context.job.files.refuse_reading(target, added if target.call_count == 0 else ())
     base = files.keys() - added
     offset = sum(not any(part.startswith((".", "_")) for part in name.split("/")) for name in base)
     is_repeated = earlier is not None and earlier.mode is Mode.APPEND and earlier.details["offset"] == offset
@@ -114,13 +112,13 @@ def _earlier_metadata(target: Target, earlier: WriteCall) -> Any:
     return pq.read_metadata(io.BytesIO(content)) if content else None
 
 
-def _add_files(run: Run, target: Target, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
+def _add_files(context: WriterContext, target: Target, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
     """Without `overwrite`, other jobs may write to the same folder, and the program may skip finished calls."""
-    earlier, source = target.earlier_call, None if target.is_recreated else run.fingerprint([arguments["df"]])
+    earlier, source = target.earlier_call, None if target.is_recreated else context.fingerprint([arguments["df"]])
     own = _own_files(target)
     if earlier is not None and not target.is_recreated:
         # Other jobs use the same names in other partitions.
-        folders = _earlier_partitions(run, target)
+        folders = _earlier_partitions(context, target)
         own = {name for name in own if name in earlier.details["names"] or posixpath.dirname(name) in folders}
     base = dict(target.location.walk()).keys() - own - _files_of(target, target.remaining_calls[1:])
     lazy_write = write()
@@ -196,9 +194,9 @@ def _suffixes(file: str) -> Iterable[str]:
         yield file
 
 
-def _earlier_partitions(run: Run, target: Target) -> set[str]:
+def _earlier_partitions(context: WriterContext, target: Target) -> set[str]:
     """The folders to which earlier runs have written: by the records of finished tasks, and the manifests of others."""
-    writes = run.job.contents.known_writes()
+    writes = context.job.contents.known_writes()
     dataset = dataset_id(target.location)
     files = [name for it in writes if it.get("dataset") == dataset for name in it["files"]]
     for name in earlier_manifests(target):

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from starling._resume.dask_io import zarr_layout
 from starling._resume.dask_io.location import Location, NoStampError, submission, visible_name
-from starling._resume.dask_io.tracker import tracker_of
 from starling._resume.fingerprints.rules import COMPUTED, Call, Effect, NotResumableError
 
 if TYPE_CHECKING:
@@ -67,7 +66,7 @@ def describe_location(location: Location) -> Any:
 def _stamp(job: JournalRun, file: Location) -> Any:
     folder, name = file.split()
     try:
-        (stamp,) = tracker_of(job).stamp_inputs(folder, [name])
+        (stamp,) = job.files.stamp_inputs(folder, [name])
     except NoStampError as error:
         raise NotResumableError(str(error)) from None
     if stamp is None:
@@ -188,18 +187,18 @@ def _read_block(job: JournalRun, call: Call) -> Effect | None:
     index = call.args[1]
     identity = source.identity, without_computed(call.args[1:], call.kwargs)
     if source.folder and source.keeps_index and (chunks := zarr_layout.select_chunks(source.array, index)) is not None:
-        return Effect((identity, chunks.ranges), tracker_of(job).stamp_inputs(source.folder, chunks.names))
+        return Effect((identity, chunks.ranges), job.files.stamp_inputs(source.folder, chunks.names))
     return Effect((identity, source.array.shape), _stamp_all_chunks(job, source))
 
 
 def _stamp_all_chunks(job: JournalRun, source: ZarrSource) -> Any:
     def stamp() -> Any:
         if source.folder is None:
-            tracker_of(job).last_input = f"the array {source.array.path} of Icechunk"
+            job.files.last_input = f"the array {source.array.path} of Icechunk"
             return zarr_layout.find_snapshot(source.array)
         files = submission.stamps.listing(source.folder)
         names = sorted(name for name in files if not zarr_layout.is_metadata(name) and visible_name(name) == name)
-        return _HashedOnce(repr([names, tracker_of(job).stamp_inputs(source.folder, names)]).encode())
+        return _HashedOnce(repr([names, job.files.stamp_inputs(source.folder, names)]).encode())
 
     return once_per_submission("chunks", source.array, stamp)
 

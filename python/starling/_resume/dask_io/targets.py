@@ -9,20 +9,14 @@ import json
 import posixpath
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any
 
-from starling._core.background_warnings import show_warning
-from starling._protocol.error_format import CONTROL_ESCAPES
 from starling._resume import target_notes
 from starling._resume.dask_io.location import Location, Stamp, StampCache, hidden_name, visible_name
+from starling._resume.summary import warn
 
-
-class Notes(Protocol):
-    """Small values in the journal."""
-
-    def read_note(self, name: str) -> bytes | None: ...
-
-    def write_note(self, name: str, value: bytes) -> bool: ...
+if TYPE_CHECKING:
+    from starling._resume.journal_run import JournalRun
 
 
 class Mode(str, enum.Enum):
@@ -50,7 +44,7 @@ class WriteCall:
 class Target:
     """A folder, file or table, with its log of notes."""
 
-    def __init__(self, notes: Notes, location: Location) -> None:
+    def __init__(self, job: JournalRun, location: Location) -> None:
         self.location, self.url = location, location.url
         self.label = self.url
         """Its name in messages."""
@@ -73,9 +67,9 @@ class Target:
         self.flags: set[str] = set()
         self._running_call: int | None = None
         """The number of the call that a run has begun, and not seen return."""
-        self._notes, self._note_count, self._is_durable, self._has_warned = notes, 0, True, False
+        self._job, self._note_count, self._is_durable, self._has_warned = job, 0, True, False
         self._name = hashlib.sha256(self.url.encode(errors="surrogatepass")).hexdigest()[:32]
-        while (note := notes.read_note(f"target-{self._name}-{self._note_count}")) is not None:
+        while (note := job.read_note(f"target-{self._name}-{self._note_count}")) is not None:
             self._apply(json.loads(zlib.decompress(note)))
             self._note_count += 1
         self.earlier_flags = frozenset(self.flags)
@@ -92,7 +86,7 @@ class Target:
 
     def _log(self, **entry: Any) -> None:
         note = zlib.compress(json.dumps(entry).encode())
-        self._is_durable &= self._notes.write_note(f"target-{self._name}-{self._note_count}", note)
+        self._is_durable &= self._job.write_note(f"target-{self._name}-{self._note_count}", note)
         self._note_count += 1
         self._apply(entry)
 
@@ -115,7 +109,7 @@ class Target:
     def record_call(self, call: WriteCall) -> None:
         """Counts a call of this run, and makes it durable."""
         if not self.earlier_calls:
-            self._notes.write_note(f"target-{self._name}-url", target_notes.encode(target_notes.WRITTEN, self.url))
+            self._job.write_note(f"target-{self._name}-url", target_notes.encode(target_notes.WRITTEN, self.url))
         if call != self.earlier_call:
             self._log(number=self.call_count, call=dataclasses.asdict(call), running=self.call_count)
             if call.mode is Mode.APPEND and not self.is_recreated:
@@ -136,14 +130,11 @@ class Target:
     def report_append(self) -> None:
         """Makes sure that the user hears of an append whose record is lost, now or by starting over."""
         if "has appends" not in self.flags:
-            self._notes.write_note(
-                f"target-{self._name}-append", target_notes.encode(target_notes.APPENDED, self.label)
-            )
-            self.set_flag("has appends")
+            self._job.write_note(f"target-{self._name}-append", target_notes.encode(target_notes.APPENDED, self.label))
+            self.set_flags("has appends")
         if not self._is_durable and not self._has_warned:
             self._has_warned = True
-            text = f"the journal cannot record the append to {self.label}: remove its rows before running the job again"
-            show_warning(text.translate(CONTROL_ESCAPES))
+            warn(f"the journal cannot record the append to {self.label}: remove its rows before running the job again")
 
     def amend_call(self, call: WriteCall) -> None:
         """Replaces the record of this run's last call."""
@@ -200,37 +191,26 @@ class Target:
         stamps = {name: self.leftovers.pop(name) for name in names if name in self.leftovers}
         self.location.remove_files(name for name, stamp in stamps.items() if self.location.join(name).stamp() == stamp)
 
-    def set_flag(self, flag: str) -> None:
-        self.set_flags([flag])
-
-    def set_flags(self, flags: Iterable[str]) -> None:
+    def set_flags(self, *flags: str) -> None:
         if new := set(flags) - self.flags:
             self._log(flags=sorted(new))
 
 
-class Targets:
-    """The targets that a run has used."""
+class Targets(dict[str, Target]):
+    """The targets that a run has opened, by their URLs."""
 
-    def __init__(self, notes: Notes) -> None:
-        self._notes = notes
-        self._by_url: dict[str, Target] = {}
-
-    def __iter__(self) -> Iterator[Target]:
-        return iter(list(self._by_url.values()))
+    def __init__(self, job: JournalRun) -> None:
+        self._job = job
 
     def open(self, location: Location) -> Target:
-        if location.url not in self._by_url:
-            self._by_url[location.url] = Target(self._notes, location)
-        return self._by_url[location.url]
-
-    def find(self, url: str) -> Target | None:
-        """The target, if this run has opened it."""
-        return self._by_url.get(url)
+        if location.url not in self:
+            self[location.url] = Target(self._job, location)
+        return self[location.url]
 
     def containing(self, url: str) -> Iterator[tuple[Target, str]]:
         """The open targets that contain a file or folder, each with its relative name there."""
-        folder, parent = "", url if self._by_url else ""
+        folder, parent = "", url if self else ""
         while parent != folder:
-            if (folder := parent) in self._by_url:
-                yield self._by_url[folder], url[len(folder) + 1 :]
+            if (folder := parent) in self:
+                yield self[folder], url[len(folder) + 1 :]
             parent = posixpath.dirname(folder)

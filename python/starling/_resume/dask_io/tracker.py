@@ -7,8 +7,6 @@ import posixpath
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from starling._core.background_warnings import show_warning
-from starling._protocol.error_format import CONTROL_ESCAPES
 from starling._resume.dask_io import location
 from starling._resume.dask_io.location import Location, Stamp, hidden_name, submission
 from starling._resume.dask_io.omitted_calls import OmittedCalls
@@ -21,7 +19,7 @@ from starling._resume.dask_io.outputs import (
     dataset_id,
 )
 from starling._resume.dask_io.targets import Target, Targets
-from starling._resume.summary import START_OVER, enumerate_files, overwritten_inputs
+from starling._resume.summary import START_OVER, enumerate_files, overwritten_inputs, warn
 from starling.errors import ResumeError
 
 if TYPE_CHECKING:
@@ -33,10 +31,8 @@ _MANIFEST_FOLDER: Final = "manifests in "
 
 class FileTracker:
     def __init__(self, job: JournalRun) -> None:
-        self.targets = Targets(job)
+        self._job, self.targets = job, Targets(job)
         self.omitted_calls = OmittedCalls(job, self.targets)
-        self.has_lost_notes = job.has_lost_notes
-        """True if the journal was damaged, so that an earlier run may have begun a write of which nothing is known."""
         self.last_input = ""
         """The file that was stamped last."""
         self._read_urls: set[str] = set()
@@ -66,16 +62,16 @@ class FileTracker:
                 if not any(target.is_recreated or target.pending_call for target, _ in containing):
                     self._check_in_place_write(files)
                 for target, prefix in containing:
-                    names = [_join(prefix, name) for name in files.names]
+                    names = [posixpath.join(prefix, name) for name in files.names]
                     if isinstance(files, PartitionedFiles) and not is_skipped:
                         names = []
                         if files.manifest_folder is not None:
-                            target.set_flag(_MANIFEST_FOLDER + _join(prefix, files.manifest_folder))
+                            target.set_flags(_MANIFEST_FOLDER + posixpath.join(prefix, files.manifest_folder))
                     chunks[target] += names if isinstance(files, ZarrChunks) else ()
                     if not (is_skipped or files.is_verifiable):
                         target.remove_leftovers(names)
                     if is_skipped:
-                        target.hidden.difference_update(_join(prefix, name) for name in files.hidden_names)
+                        target.hidden.difference_update(posixpath.join(prefix, name) for name in files.hidden_names)
                     target.remove_hidden(names)
                     for name in names:
                         target.leftovers.pop(name, None)
@@ -90,7 +86,7 @@ class FileTracker:
         if not self._read_urls.isdisjoint(f"{url}/{name}" for name in files.names):
             if _OVERWRITES_INPUT in (target := self.targets.open(files.folder)).earlier_flags:
                 raise overwritten_inputs([url])
-            target.set_flag(_OVERWRITES_INPUT)
+            target.set_flags(_OVERWRITES_INPUT)
 
     def refuse_replacing_input(self, target: Target) -> None:
         """Raises `ResumeError` if this run has read from a target that an earlier run has replaced."""
@@ -104,33 +100,33 @@ class FileTracker:
             raise overwritten_inputs([target.url])
 
     def refuse_unknown_append(self, target: Target) -> None:
-        if self.has_lost_notes and target.earlier_call is None and not target.is_recreated:
+        """If the journal was damaged, an earlier run may have begun a write of which nothing is known."""
+        if self._job.has_lost_notes and target.earlier_call is None and not target.is_recreated:
             raise ResumeError(
                 f"the journal is damaged, so it is unknown whether an earlier run has appended to {target.label}: "
                 f"remove any rows that it has added, {START_OVER}"
             )
 
-    def _warn_of_stale_files(self, job: JournalRun) -> None:
+    def _warn_of_stale_files(self) -> None:
         """They are not removed, since the program may have skipped the calls that wrote them."""
         folders = {dataset_id(folder): (folder, names) for folder, names in self._numbered_files.values()}
         stale: set[str] = set()
-        for write in job.contents.known_writes() if folders else ():
+        for write in self._job.contents.known_writes() if folders else ():
             if write.get("folder") in folders:
                 folder, names = folders[write["folder"]]
                 files = [(folder.join(name), stamp) for name, stamp in write["files"].items() if name not in names]
                 stale.update(file.url for file, stamp in files if file.stamp() == tuple(stamp))
         if stale:
-            text = (
+            warn(
                 f"only an earlier run has written {enumerate_files(stale)}: "
                 "remove these if the number of partitions has changed, since their rows are then repeated or outdated"
             )
-            show_warning(text.translate(CONTROL_ESCAPES))
 
-    def finish(self, job: JournalRun) -> None:
+    def finish(self) -> None:
         """Removes what earlier runs have written, and this one has not, from the targets that the job has replaced."""
         self.omitted_calls.check_finish()
-        self._warn_of_stale_files(job)
-        for target in self.targets:
+        self._warn_of_stale_files()
+        for target in list(self.targets.values()):
             target.remove_leftovers(earlier_manifests(target))
             if target.is_recreated:
                 # No graph has claimed these, so another scheduler of Dask may have written them.
@@ -156,12 +152,3 @@ def earlier_manifests(target: Target) -> list[str]:
         flag.removeprefix(_MANIFEST_FOLDER) for flag in target.earlier_flags if flag.startswith(_MANIFEST_FOLDER)
     }
     return [name for name in target.leftovers if posixpath.dirname(name) in folders] if folders else []
-
-
-def tracker_of(job: JournalRun) -> FileTracker:
-    assert job.files is not None
-    return job.files
-
-
-def _join(prefix: str, name: str) -> str:
-    return f"{prefix}/{name}" if prefix else name

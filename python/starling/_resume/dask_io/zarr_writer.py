@@ -10,24 +10,22 @@ import json
 import shlex
 import warnings
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from inspect import BoundArguments
+from typing import Any, Final
 
 from starling._resume.dask_io import zarr_layout
 from starling._resume.dask_io.location import Location, visible_name
-from starling._resume.dask_io.run import Run
 from starling._resume.dask_io.targets import Mode, Target, WriteCall
+from starling._resume.dask_io.writer_context import WriterContext
 from starling._resume.summary import START_OVER, enumerate_files
 from starling.errors import ResumeError
-
-if TYPE_CHECKING:
-    from inspect import BoundArguments
 
 _LAYOUT_OPTIONS: Final = ("encoding", "zarr_format", "zarr_version", "write_empty_chunks", "align_chunks")
 _VARIABLE: Final = "has the variable "
 _WRITTEN_BY_CLIENT: Final = "the client writes "
 
 
-def write_dataset(run: Run, write: Callable[..., Any], call: BoundArguments) -> Any:
+def write_dataset(context: WriterContext, write: Callable[..., Any], call: BoundArguments) -> Any:
     """For xarray's `to_zarr`."""
     arguments = call.arguments
     dataset, append_dim, mode = arguments["dataset"], arguments["append_dim"], arguments["mode"]
@@ -35,17 +33,17 @@ def write_dataset(run: Run, write: Callable[..., Any], call: BoundArguments) -> 
     store = zarr_layout.locate_store(arguments["store"], arguments["storage_options"])
     if store is None or arguments.get("chunk_store") is not None:
         if append_dim is not None:
-            _refuse_second_append(run, arguments["store"])
+            _refuse_second_append(context, arguments["store"])
         return write(*call.args, **call.kwargs)
-    target = run.open_target(store.join(arguments["group"]))
+    target = context.open_target(store.join(arguments["group"]))
     variables = {
         str(name): (it.dims, str(it.dtype), it.chunks and [sizes[0] for sizes in it.chunks], repr(it.encoding))
         for name, it in dataset.variables.items()
     }
-    layout = run.hash([sorted(variables.items()), *(repr(arguments.get(name)) for name in _LAYOUT_OPTIONS)])
+    layout = context.hash([sorted(variables.items()), *(repr(arguments.get(name)) for name in _LAYOUT_OPTIONS)])
     eager = [str(name) for name, it in dataset.variables.items() if it.chunks is None]
     if mode in ("w", "w-") and append_dim is None and arguments["region"] is None:
-        if _begin_creation(run, target, layout, mode == "w", variables.keys()):
+        if _begin_creation(context, target, layout, mode == "w", variables.keys()):
             arguments["mode"] = "a"
             # The client writes these again, in chunks whose shape Zarr may choose differently.
             flags = (flag for flag in target.earlier_flags if flag.startswith(_WRITTEN_BY_CLIENT))
@@ -54,29 +52,28 @@ def write_dataset(run: Run, write: Callable[..., Any], call: BoundArguments) -> 
             for name in names:
                 target.location.join(name).remove_folder()
     elif mode in ("a", "a-"):
-        _begin_update(run, target, layout, dataset, append_dim)
+        _begin_update(context, target, layout, dataset, append_dim)
     if (target.is_recreated or target.pending_call) and arguments["region"] is None:
-        target.set_flags(_VARIABLE + name for name in variables)
+        target.set_flags(*(_VARIABLE + name for name in variables))
     if target.is_recreated and arguments["region"] is not None:
-        for name in eager:
-            target.set_flag(_WRITTEN_BY_CLIENT + name)
+        target.set_flags(*(_WRITTEN_BY_CLIENT + name for name in eager))
     return _write(target, write, call)
 
 
-def write_array(run: Run, write: Callable[..., Any], call: BoundArguments) -> Any:
+def write_array(context: WriterContext, write: Callable[..., Any], call: BoundArguments) -> Any:
     """For Dask's `to_zarr`, which creates an array unless it is given one."""
     arguments, options = call.arguments, call.kwargs
     array, url = arguments["arr"], arguments["url"]
     store = None if zarr_layout.is_zarr_array(url) else zarr_layout.locate_store(url, arguments["storage_options"])
     if store is None or arguments["region"] is not None or arguments.get("mode") == "r":
         return write(*call.args, **call.kwargs)
-    target = run.open_target(store.join(arguments["component"] or options.get("name")))
+    target = context.open_target(store.join(arguments["component"] or options.get("name")))
     overwrites = arguments.get("mode") == "w" or bool(arguments.get("overwrite") or options.get("overwrite"))
     creation = {name: it for name, it in options.items() if name not in call.signature.parameters}
-    layout = run.hash([str(array.dtype), repr(array.chunksize), repr({**creation, "attributes": None})])
+    layout = context.hash([str(array.dtype), repr(array.chunksize), repr({**creation, "attributes": None})])
     # Dask locks the array only with the mode `w`, which matters if two tasks write to one chunk or shard.
     needs_lock = arguments.get("mode") == "w" and not _is_aligned(array, options.get("shards") or options.get("chunks"))
-    if _begin_creation(run, target, None if needs_lock else layout, overwrites, None):
+    if _begin_creation(context, target, None if needs_lock else layout, overwrites, None):
         arguments.update({name: it for name, it in (("mode", "a"), ("overwrite", False)) if name in arguments})
         for value in arguments.values():
             if type(value) is dict and "overwrite" in value:
@@ -102,7 +99,7 @@ def _is_aligned(array: Any, widths: Any) -> bool:
 
 
 def _begin_creation(
-    run: Run, target: Target, layout: str | None, overwrites: bool, variables: Collection[str] | None
+    context: WriterContext, target: Target, layout: str | None, overwrites: bool, variables: Collection[str] | None
 ) -> bool:
     """Returns True if the chunks of an earlier run are kept, and the writer must not delete or refuse them. An array
     has no `variables`."""
@@ -110,8 +107,8 @@ def _begin_creation(
     is_repeated = target.call_count == 0 and target.earlier_calls and target.earlier_calls[0].mode is Mode.REPLACE
     files = dict(folder.walk()) if is_repeated else {}
     if is_repeated:
-        run.files.refuse_replacing_input(target)
-    if not overwrites and (foreign := _find_foreign(run, target, files, variables)):
+        context.job.files.refuse_replacing_input(target)
+    if not overwrites and (foreign := _find_foreign(context, target, files, variables)):
         raise ResumeError(
             f"an earlier run has created {target.url}, and something else has added {enumerate_files(foreign)} since. "
             'to_zarr does not overwrite in this mode: move that away, or pass mode="w"'
@@ -139,7 +136,9 @@ def _begin_creation(
     return False
 
 
-def _find_foreign(run: Run, target: Target, files: Iterable[str], variables: Collection[str] | None) -> set[str]:
+def _find_foreign(
+    context: WriterContext, target: Target, files: Iterable[str], variables: Collection[str] | None
+) -> set[str]:
     """The members of a store that, by the journal, this job has not written."""
     own = {flag.removeprefix(_VARIABLE) for flag in target.earlier_flags if flag.startswith(_VARIABLE)}
     # A journal of version 1 lacks the flags.
@@ -152,25 +151,25 @@ def _find_foreign(run: Run, target: Target, files: Iterable[str], variables: Col
         if not rest and (zarr_layout.is_metadata(name) or name.startswith(".")):
             continue
         groups = (target.location.join("/".join(parts[:count])) for count in range(1, len(parts)))
-        is_in_own_group = any(run.files.targets.open(group).earlier_calls for group in groups)
+        is_in_own_group = any(context.job.files.targets.open(group).earlier_calls for group in groups)
         is_above_own_group = zarr_layout.is_metadata(name) and any(
             it.startswith(f"{member}/") for it in target.earlier_files
         )
-        if not (is_in_own_group or is_above_own_group or target.location.join(name).url in run.job.effects.written):
+        if not (is_in_own_group or is_above_own_group or target.location.join(name).url in context.job.effects.written):
             foreign.add(member if variables is not None else name)
     return foreign
 
 
-def _begin_update(run: Run, target: Target, layout: str | None, dataset: Any, append_dim: Any) -> None:
+def _begin_update(context: WriterContext, target: Target, layout: str | None, dataset: Any, append_dim: Any) -> None:
     """For the modes that add variables to a store, or append to them."""
     folder, earlier = target.location, target.earlier_call
     names = list(map(str, dataset.variables))
     source = None
     if append_dim is not None and not target.is_recreated:
-        run.files.refuse_unknown_append(target)
+        context.job.files.refuse_unknown_append(target)
         variables = dataset.variables.values()
         eager = [(name, it.values) for name, it in dataset.variables.items() if it.chunks is None]
-        source = run.fingerprint([it.data for it in variables if it.chunks is not None], eager)
+        source = context.fingerprint([it.data for it in variables if it.chunks is not None], eager)
     if earlier is not None and not target.is_recreated:
         if append_dim is not None:
             _undo_append(target, earlier, source, _read_shapes(folder, names))
@@ -244,14 +243,14 @@ def _read_shapes(group: Location, names: Iterable[str]) -> dict[str, list[int]]:
     return {name: shape for name, shape in shapes.items() if shape is not None}
 
 
-def _refuse_second_append(run: Run, store: Any) -> None:
+def _refuse_second_append(context: WriterContext, store: Any) -> None:
     name = type(store).__name__
-    target = run.files.targets.open(Location(f"zarr-store:{name}"))
+    target = context.job.files.targets.open(Location(f"zarr-store:{name}"))
     if target.earlier_flags:
         raise ResumeError(
             f"an earlier run has appended to a {name}, in which Starling cannot undo that: "
             f"remove what it has added, {START_OVER}"
         )
-    target.set_flag("appended")
+    target.set_flags("appended")
     target.label = f"a {name}"
     target.report_append()

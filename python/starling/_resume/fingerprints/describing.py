@@ -37,8 +37,7 @@ _RANDOM_TOKEN: Final = re.compile(r"-[0-9a-f]{4}-4[0-9a-f]{3}-[0-9a-f]{4}-")
 """Matches a part of the UUID in the key of an impure delayed call."""
 _FILE_READERS: Final = ("dask.bag.", "dask.bytes.", "dask.dataframe.io.json", "dask.dataframe.io.csv")
 """Dask's own delayed calls in these modules are pure, although it does not say so."""
-_IMPURE: Final = Traits()
-_IMPURE.is_impure = True
+_IMPURE: Final = Traits(is_impure=True)
 
 
 class Describer:
@@ -102,8 +101,7 @@ class Describer:
         return local + _encode_index(key) if type(key) is tuple else local, inputs, traits
 
     def _describe_future(self, task: ClusterTask | None) -> Description:
-        traits = Traits()
-        traits.obstacle = UNKNOWN_INPUT if task is None else None
+        traits = Traits(obstacle=UNKNOWN_INPUT if task is None else None)
         return b"" if task is None else fingerprint_of(task, traits), NOT_A_TASK, traits or None
 
     def _describe_chain(self, chain: Any) -> tuple[bytes, Sequence[Key], Traits | None]:
@@ -131,8 +129,7 @@ class Describer:
         literals = list(literals)
         for at, value in zip(pattern.variables, node.layer.variables(node.key), strict=True):
             literals[at] = value
-        traits = Traits()
-        traits.is_impure = not has_token(node.key[0])
+        traits = Traits(is_impure=not has_token(node.key[0]))
         local, inputs = self._describe_calls(FlatTask(structure, literals, node.dependencies), traits)
         return local, inputs, traits or None
 
@@ -143,8 +140,7 @@ class Describer:
         shape = task_shapes.shape_of(structure)
         if not pattern.are_variables_immutable or self._has_rule(shape, [literals[at] for at in shape.literals]):
             return None
-        traits = Traits()
-        traits.is_impure = not has_token(key[0])
+        traits = Traits(is_impure=not has_token(key[0]))
         encoded = self.hasher.encode([task_shapes.describe_literal(literals[at]) for at in shape.literals], traits)
         order = None if shape.inputs == tuple(range(len(inputs))) else shape.inputs
         return b"L" + digest(self._hash_shape(shape) + encoded), order, traits or None
@@ -185,7 +181,7 @@ class Describer:
             else:
                 literals.append((argument,) if type(argument) is tuple else argument)
         local, function_facts, may_be_impure = function
-        facts = _NO_FACTS
+        facts: Facts = identity.NO_TRAITS
         if node.kwargs:
             local += marshal.dumps(list(node.kwargs), 2)
         if set(map(type, literals)) <= _NUMBERS or len(literals) == len(inputs):
@@ -195,10 +191,9 @@ class Describer:
         is_impure = may_be_impure and _has_impure_key(key)
         if not (facts.paths or facts.obstacle or function_facts.paths or function_facts.obstacle):
             return local, inputs, _IMPURE if is_impure else None
-        traits = Traits()
+        traits = Traits(is_impure=is_impure)
         traits.update(function_facts)
         traits.update(facts)
-        traits.is_impure = is_impure
         return local, inputs, traits
 
     def _describe_function(self, key: Key, node: Any) -> tuple[bytes, Facts, bool] | None:
@@ -216,7 +211,7 @@ class Describer:
         return b"C" + self._hash_shape(shape) + self.hasher.encode(literals, traits), inputs
 
     def _has_rule(self, shape: Shape, literals: Sequence[Any]) -> bool:
-        return bool(rules.CALL_RULES) and any(self._is_ruled(literals[operands[0][1]]) for operands, _ in shape.calls)
+        return any(self._is_ruled(literals[operands[0][1]]) for operands, _ in shape.calls)
 
     def _is_ruled(self, function: Any) -> bool:
         if (known := self._rules.get(id(function))) is None:
@@ -261,7 +256,6 @@ class Describer:
             self.samples += [self._key] * (self.samples[-1:] != [self._key])
 
 
-_NO_FACTS: Final = Facts()
 _NUMBERS: Final = frozenset((type(None), bool, int, float))
 
 

@@ -7,6 +7,7 @@ the process's hash seed. Equal hashes imply equal values. The converse may fail,
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import functools
 import hashlib
 import itertools
@@ -63,17 +64,15 @@ _OPAQUE_CLASSES: Final = frozenset(("ndarray", "NDFrame", "Index", "Table", "Rec
 UNKNOWN_INPUT: Final = "a task depends on an actor, a query, or a future of another client"
 
 
+@dataclasses.dataclass(slots=True, eq=False)
 class Facts:
     """What hashing has found out about some values, besides their hash."""
 
-    __slots__ = ("obstacle", "paths")
-
-    def __init__(self) -> None:
-        self.paths: dict[str, bool] = {}
-        """The strings that may name files, and whether each is an argument, rather than a variable of a function.
-        They add to what workers observe: a subprocess or native code may read them."""
-        self.obstacle: str | None = None
-        """Why a task that takes these values must always run."""
+    paths: dict[str, bool] = dataclasses.field(default_factory=dict)
+    """The strings that may name files, and whether each is an argument, rather than a variable of a function.
+    They add to what workers observe: a subprocess or native code may read them."""
+    obstacle: str | None = None
+    """Why a task that takes these values must always run."""
 
     def __bool__(self) -> bool:
         return bool(self.paths or self.obstacle)
@@ -110,8 +109,7 @@ class Hasher:
 
     def __init__(self, job: JournalRun) -> None:
         self._job = job
-        if job.files is not None:
-            job.files.begin_submission()
+        job.files.begin_submission()
         self._known: dict[int, tuple[Any, bytes, Facts]] = {}
         # The depth of each object that is being hashed, and the least depth to which a cycle has led.
         self._open: dict[int, int] = {}
@@ -194,18 +192,19 @@ class Hasher:
     def _hash_pickle(self, value: Any, facts: Facts) -> bytes:
         if type(value) in (list, tuple) and set(map(type, value)) <= NUMBERS:
             return digest(marshal.dumps(value, 2))
-        sink = _HashSink()
-        _Pickler(sink, self, value, facts).dump(value)
-        return sink.digest()
+        # SHA-256 is the fastest for large buffers, since processors implement it.
+        hashed = hashlib.sha256()
+        _Pickler(types.SimpleNamespace(write=hashed.update), self, value, facts).dump(value)
+        return hashed.digest()[:KEY_BYTES]
 
     def _hash_buffers(self, value: Any, facts: Facts) -> bytes:
-        sink = _HashSink()
+        hashed = hashlib.sha256()
         for piece in [value] if type(value) is bytes else serialization.dumps_result(value):
-            sink.write(b"%b %d " % (type(value).__name__.encode(), len(piece)))
-            sink.write(piece)
+            hashed.update(b"%b %d " % (type(value).__name__.encode(), len(piece)))
+            hashed.update(piece)
         if getattr(value, "ndim", 0) == 1 and value.dtype.kind in "OTU":
             self._find_paths(value, facts)
-        return sink.digest()
+        return hashed.digest()[:KEY_BYTES]
 
     def _find_paths(self, items: Iterable[Any], facts: Facts) -> None:
         """For an array or a series. Most of them hold other text, so the first items decide."""
@@ -294,17 +293,6 @@ class Hasher:
         state = self.encode((cls.__qualname__, type(cls), cls.__bases__, *members), found)
         facts.update(found, are_arguments=False)
         return digest(b"class" + state)
-
-
-class _HashSink:
-    """A file that keeps only a hash. SHA-256 is the fastest for large buffers, since processors implement it."""
-
-    def __init__(self) -> None:
-        self._hash = hashlib.sha256()
-        self.write = self._hash.update
-
-    def digest(self) -> bytes:
-        return self._hash.digest()[:KEY_BYTES]
 
 
 class _Pickler(serialization._CustomPickler):

@@ -1,7 +1,8 @@
-"""From the hash of a task to its place in the journal. Futures and graphs share these steps."""
+"""From the hash of a task to its entry in the journal. Futures and graphs share these steps."""
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 import sys
 from collections.abc import Sequence
@@ -15,7 +16,6 @@ from starling._resume.journal import save_requests
 from starling._resume.journal.executions import Execution
 from starling._resume.journal.records import RECEIPT, Kind, digest, in_epoch
 from starling._resume.journal.save_requests import KnownFiles, Outputs
-from starling._resume.summary import Difference
 
 if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
@@ -23,16 +23,14 @@ if TYPE_CHECKING:
 OPTED_OUT: Final = "a task is annotated with resume=False"
 
 
+@dataclasses.dataclass(slots=True, eq=False)
 class Traits(Facts):
     """What sets a task apart from a pure function of its arguments."""
 
-    __slots__ = ("input_name", "input_stamps", "is_impure", "outputs")
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.is_impure = False
-        self.input_stamps, self.input_name = b"", ""
-        self.outputs: Sequence[Outputs] = ()
+    is_impure: bool = False
+    input_stamps: bytes = b""
+    input_name: str = ""
+    outputs: Sequence[Outputs] = ()
 
     def __bool__(self) -> bool:
         return bool(self.paths or self.obstacle or self.is_impure or self.input_stamps or self.outputs)
@@ -47,10 +45,13 @@ class Traits(Facts):
         return self
 
 
+NO_TRAITS: Final = Traits()
+
+
 def has_rule(function: Any) -> bool:
     while type(function) is functools.partial:
         function = function.func
-    return bool(rules.CALL_RULES) and rules.name_of(function) in rules.CALL_RULES
+    return rules.name_of(function) in rules.CALL_RULES
 
 
 def apply_rule(job: JournalRun, hasher: Hasher, call: Call, traits: Traits) -> bytes | None:
@@ -72,14 +73,14 @@ def apply_rule(job: JournalRun, hasher: Hasher, call: Call, traits: Traits) -> b
     identity = hasher.encode((name, effect.identity), facts)
     if effect.stamps is not None:
         traits.input_stamps += hasher.encode([effect.stamps], facts)
-        traits.input_name = job.files.last_input if job.files else ""
+        traits.input_name = job.files.last_input
     if effect.outputs is not None:
         traits.outputs = [*traits.outputs, effect.outputs]
     traits.obstacle = traits.obstacle or facts.obstacle
     return identity
 
 
-class Place(NamedTuple):
+class JournalEntry(NamedTuple):
     """Where the records of a task are."""
 
     key: bytes
@@ -104,18 +105,17 @@ def add_input_stamps(job: JournalRun, fingerprint: bytes, traits: Traits) -> byt
     stamps = digest(traits.input_stamps)
     if (before := job.contents.notes.get(fingerprint)) != stamps:
         job.append(Kind.NOTE, fingerprint, stamps)
-        job.note_difference(None if before is None else Difference(traits.input_name))
+        if before is not None:
+            job.summary.changed_inputs.add(traits.input_name)
     return digest(fingerprint + stamps)
 
 
-def locate(job: JournalRun, session: Session, fingerprint: bytes, traits: Traits) -> Place:
+def locate(job: JournalRun, session: Session, fingerprint: bytes, traits: Traits) -> JournalEntry:
     """Combines a fingerprint with the state of what the task has touched."""
     key = add_input_stamps(job, fingerprint, traits)
     if not job.is_resuming:
-        return Place(key, 1)
-    epoch, difference, effects = job.hits.judge(session, key, traits.outputs, any(map(looks_like_path, traits.paths)))
-    job.note_difference(difference)
-    return Place(key, epoch, effects)
+        return JournalEntry(key, 1)
+    return job.hits.judge(session, key, traits.outputs, any(map(looks_like_path, traits.paths)))
 
 
 def encode_save_request(

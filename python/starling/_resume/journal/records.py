@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 import hashlib
+import io
 import json
 import re
 import struct
@@ -138,15 +139,12 @@ class SavedValue(NamedTuple):
     def decode(self) -> tuple[ValueInfo, list[bytes] | Extent]:
         """The second item is the pieces of the value, or their place."""
         seconds, offset, checksum, count, module_bytes, label_bytes = _VALUE.unpack_from(self.body)
-        lengths, at = struct.unpack_from(f"<{count}Q", self.body, _VALUE.size), _VALUE.size + 8 * count
-        items = []
-        for length in (module_bytes, label_bytes, *(lengths if offset == _IS_INLINE else ())):
-            items.append(self.body[at : at + length])
-            at += length
-        modules, label, *pieces = items
+        rest = io.BytesIO(self.body[_VALUE.size :])
+        lengths = struct.unpack(f"<{count}Q", rest.read(8 * count))
+        modules, label = rest.read(module_bytes), rest.read(label_bytes)
         info = ValueInfo(label.decode(errors="replace"), seconds, modules.decode().split())
         if offset == _IS_INLINE:
-            return info, pieces
+            return info, list(map(rest.read, lengths))
         return info, Extent(self.index_file.removesuffix("index") + "data", offset, lengths, checksum)
 
 

@@ -39,7 +39,7 @@ class Accesses:
         self._inputs: dict[str, str] = {}
         self._kept: set[str] = set()
         # The stamp of each written path before the task's first change.
-        self._written: dict[str, str] = {}
+        self.written: dict[str, str] = {}
         self._temporary: set[str] = set()
         self._moved: list[str] = []
         # Whether all bytes that the task has appended to each file are in the journal.
@@ -53,10 +53,6 @@ class Accesses:
     def has_changes(self) -> bool:
         return self._change_count > 0
 
-    @property
-    def written_paths(self) -> Iterable[str]:
-        return self._written
-
     def name_files(self, named: Mapping[str, bool]) -> None:
         """Takes the paths in the task. Native code or a subprocess may read them, or they may be open already."""
         for name, is_argument in named.items():
@@ -67,7 +63,7 @@ class Accesses:
         return self._writer_folders is not None and caller.function is None
 
     def _is_own(self, path: str) -> bool:
-        return self._written.get(path) == MISSING or self._is_temporary(path)
+        return self.written.get(path) == MISSING or self._is_temporary(path)
 
     def _is_temporary(self, path: str) -> bool:
         return bool(self._temporary) and not self._temporary.isdisjoint((path, *_ancestors([path])))
@@ -75,7 +71,7 @@ class Accesses:
     def read(self, caller: Caller, key: str, stamp: str | None = None) -> None:
         kind, name = stamps.split(key)
         if kind in stamps.PATH_KINDS:
-            if self._written.get(name, FOLDER) != FOLDER or self._is_own(name):
+            if self.written.get(name, FOLDER) != FOLDER or self._is_own(name):
                 return
             if self._is_known_writer(caller) and name.startswith(self._writer_folders or ()):
                 return
@@ -88,16 +84,16 @@ class Accesses:
 
     def _take(self, key: str) -> str:
         kind, folder = stamps.split(key)
-        if kind != stamps.LISTING or not self._written:
+        if kind != stamps.LISTING or not self.written:
             return stamps.take(key)
-        own = {os.path.basename(it): stamp for it, stamp in self._written.items() if os.path.dirname(it) == folder}
+        own = {os.path.basename(it): stamp for it, stamp in self.written.items() if os.path.dirname(it) == folder}
         created = {name for name, stamp in own.items() if stamp == MISSING}
         return stamps.of_listing(folder, own.keys() - created, created)
 
     def write(self, caller: Caller, path: str, operation: Operation = Operation.WRITE) -> None:
-        if path in self._written or self._is_known_writer(caller):
+        if path in self.written or self._is_known_writer(caller):
             return
-        if len(self._written) >= _ENTRIES_MAX:
+        if len(self.written) >= _ENTRIES_MAX:
             return self.refuse(caller, f"writes more than {_ENTRIES_MAX:,} files")
         if self._is_temporary(path):
             operation = Operation.TEMPORARY
@@ -113,7 +109,7 @@ class Accesses:
         change = Change(operation, path, before, time.time())
         if 0 <= stamps.size_in(before) <= stamps.SMALL_BYTES_MAX:
             change = change._replace(data=stamps.read_bytes(path), number=stat.S_IMODE(os.stat(path).st_mode))
-        self._written[path] = before
+        self.written[path] = before
         self._record(change)
 
     remove = write
@@ -122,7 +118,7 @@ class Accesses:
         if self._is_known_writer(caller):
             return
         if stamps.status(path) == FOLDER:
-            self._written.setdefault(path, FOLDER)
+            self.written.setdefault(path, FOLDER)
         elif stamps.status(os.path.dirname(path)) == FOLDER:
             self.write(caller, path)
 
@@ -143,7 +139,7 @@ class Accesses:
             self._record(Change(Operation.MOVE, source, before, time.time(), destination=destination))
 
     def open_for_appending(self, caller: Caller, path: str) -> None:
-        if path in self._written or self._is_own(path) or self._is_known_writer(caller):
+        if path in self.written or self._is_own(path) or self._is_known_writer(caller):
             return
         if path not in self._appended and stamps.status(path) == MISSING:
             self._record_append(path, b"")
@@ -151,7 +147,7 @@ class Accesses:
 
     def append(self, caller: Caller, path: str, data: bytes | None) -> None:
         """Without `data`, this says that the writes to the file that was just opened will be reported."""
-        if path in self._written or self._is_own(path) or self._is_known_writer(caller):
+        if path in self.written or self._is_own(path) or self._is_known_writer(caller):
             return
         self._appended_bytes += len(data or b"")
         self._appended[path] = self._appended_bytes <= _APPENDED_BYTES_MAX and self._append_count < _APPENDS_MAX
@@ -183,12 +179,13 @@ class Accesses:
 
     def finish(self, syncs: bool) -> tuple[Execution, list[tuple[str, str]]]:
         """Returns the record, and the inputs that the process may have kept."""
-        outputs = {path: stamps.of_output(path) for path in (*self._written, *self._moved)}
-        for path, before in self._written.items():
+        outputs = {path: stamps.of_output(path) for path in (*self.written, *self._moved)}
+        for path, before in self.written.items():
             if outputs[path] == before != FOLDER:
                 del outputs[path]
         for path in outputs if syncs else ():
-            _sync(path)
+            with contextlib.suppress(OSError):
+                stamps.sync_file(path)
         self._add_unverified_files()
         # Whichever task comes first creates these folders.
         folders = {*_ancestors([*outputs, *self._appended]), *(it for it in outputs if outputs[it] == FOLDER)}
@@ -198,7 +195,7 @@ class Accesses:
             if not (key.startswith((stamps.EXISTENCE, stamps.STATUS)) and key[2:] in folders)
             and not (key.startswith(stamps.STATUS) and stamps.CONTENTS + key[2:] in self._inputs)
         }
-        changed = {*self._written, *self._appended}
+        changed = {*self.written, *self._appended}
         kept = [(key, inputs[key]) for key in self._kept if key in inputs and key[2:] not in changed]
         return Execution(inputs=inputs, outputs=outputs, change_count=self._change_count), kept
 
@@ -213,7 +210,7 @@ class Accesses:
                 self._inputs[stamps.DATABASE + path] = stamps.status(path)
                 self.escape(caller, f"the database {path}")
         for path, (before, is_argument) in self._named.items():
-            is_observed = stamps.CONTENTS + path in self._inputs or path in self._written or path in self._appended
+            is_observed = stamps.CONTENTS + path in self._inputs or path in self.written or path in self._appended
             if is_observed or path in self._databases or stamps.size_in(after := stamps.status(path)) < 0:
                 continue
             # The variables of a script also name flags and logs.
@@ -237,13 +234,3 @@ def _ancestors(paths: Iterable[str]) -> Iterator[str]:
     for path in paths:
         while (parent := os.path.dirname(path)) != path:
             yield (path := parent)
-
-
-def _sync(path: str) -> None:
-    """Makes a file survive a crash of the machine. A lost entry of its folder only makes the stamp differ."""
-    with contextlib.suppress(OSError):
-        descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)

@@ -18,8 +18,7 @@ from starling._resume.journal.executions import Operation
 from starling._resume.observing import libraries, observer, stamps
 from starling._resume.observing.accesses import CONNECTION, SUBPROCESS
 from starling._resume.observing.callers import SCRIPT_MODULES, Origin, is_users_file, is_users_module, origin_of
-from starling._resume.observing.observer import this_thread
-from starling._resume.observing.paths import observing, report_path, resolve
+from starling._resume.observing.observer import observing, report_path, resolve, this_thread
 
 _EXISTENCE_TESTS: Final = frozenset(
     (
@@ -41,17 +40,9 @@ is_active = False
 def install() -> None:
     """Begins to observe this process. An audit hook cannot be removed."""
     global is_active
-    if not is_active:
-        is_active = True
-        _install()
-
-
-def install_in_worker() -> None:
-    observer.is_worker_process = True
-    install()
-
-
-def _install() -> None:
+    if is_active:
+        return
+    is_active = True
     sys.addaudithook(_audit)
     # The script may hold the original, which is pickled by this name.
     io.open.__module__ = "_io"
@@ -69,6 +60,11 @@ def _install() -> None:
     sys.meta_path.append(_MissingModules())
     libraries.install()
     os.register_at_fork(after_in_child=_stop_in_child)
+
+
+def install_in_worker() -> None:
+    observer.is_worker_process = True
+    install()
 
 
 def _stop_in_child() -> None:
@@ -89,7 +85,7 @@ def note_earlier_imports() -> None:
 
 
 def _audit(event: str, args: tuple[Any, ...]) -> None:
-    if event in _HANDLERS and not this_thread.is_busy:
+    if event in _HANDLERS:
         observing(_HANDLERS[event], *args)
 
 
@@ -203,7 +199,7 @@ class _Builtin:
 
 class _Probe(_Builtin):
     def __call__(self, path: Any, *args: Any, **kwargs: Any) -> Any:
-        if not this_thread.is_busy and not isinstance(path, int):
+        if not isinstance(path, int):
             observing(self._report, path, kwargs.get("dir_fd"))
         return self._function(path, *args, **kwargs)
 
@@ -223,7 +219,7 @@ class _Probe(_Builtin):
 class _Open(_Builtin):
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         file = self._function(*args, **kwargs)
-        if not this_thread.is_busy and "a" in (args[1] if len(args) > 1 else kwargs.get("mode", "")):
+        if "a" in (args[1] if len(args) > 1 else kwargs.get("mode", "")):
             observing(_observe_appends, file)
         return file
 
@@ -237,8 +233,7 @@ def _observe_appends(frame: types.FrameType, file: Any) -> None:
     write_raw = raw.write if raw is file else functools.partial(os.write, raw.fileno())
 
     def write(data: Any) -> Any:
-        if not this_thread.is_busy:
-            observing(report_path, "append", path, bytes(data))
+        observing(report_path, "append", path, bytes(data))
         return write_raw(data)
 
     raw.write = write
@@ -247,8 +242,7 @@ def _observe_appends(frame: types.FrameType, file: Any) -> None:
 
 def _observe_variables(get: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
     def get_variable(environment: Any, name: Any) -> Any:
-        if not this_thread.is_busy:
-            observing(_read_variable, name)
+        observing(_read_variable, name)
         return get(environment, name)
 
     return get_variable
@@ -270,7 +264,7 @@ class _MissingModules:
     """The last finder, which is asked only for modules that the others lack."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:
-        if not this_thread.is_busy and "." not in name:
+        if "." not in name:
             observing(self._report, name)
 
     def _report(self, frame: Any, name: str) -> None:

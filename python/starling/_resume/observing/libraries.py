@@ -1,4 +1,7 @@
-"""Wraps the functions of libraries that open files in native code, which Python does not audit."""
+"""Wraps the functions of libraries that open files in native code, which Python does not audit.
+
+To observe another library, add its functions to `_FUNCTIONS`. One that opens its files in Python needs no entry.
+"""
 
 from __future__ import annotations
 
@@ -17,8 +20,7 @@ from starling._dask_compat import import_hooks, private_members
 from starling._resume.journal.executions import Operation
 from starling._resume.observing import observer, stamps
 from starling._resume.observing.accesses import CONNECTION
-from starling._resume.observing.observer import this_thread
-from starling._resume.observing.paths import observing, report_path, resolve
+from starling._resume.observing.observer import observing, report_path, resolve, this_thread
 
 _IMMUTABLE_TYPE: Final = 1 << 8
 _WRITES_FOLDER: Final = "folder"
@@ -162,10 +164,9 @@ def _make_subclass(native: type, module: types.ModuleType) -> type:
 def _observed(function: Callable[..., Any], opens: _Opens) -> Callable[..., Any]:
     @functools.wraps(function)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
-        if not this_thread.is_busy:
-            source = args[opens.position] if len(args) > opens.position else kwargs.get(opens.keyword)
-            mode = args[opens.position + 1] if len(args) > opens.position + 1 else kwargs.get("mode")
-            observing(_report, source, mode if opens.has_mode and isinstance(mode, str) else opens.mode)
+        source = args[opens.position] if len(args) > opens.position else kwargs.get(opens.keyword)
+        mode = args[opens.position + 1] if len(args) > opens.position + 1 else kwargs.get("mode")
+        observing(_report, source, mode if opens.has_mode and isinstance(mode, str) else opens.mode)
         result = function(*args, **kwargs)
         if getattr(function, "__module__", None) == "rasterio":
             _report_sidecars(result)
@@ -216,8 +217,7 @@ def _wrap_file_cache(module: types.ModuleType) -> None:
 
     @functools.wraps(acquire)
     def acquire_observed(self: Any, *args: Any, **kwargs: Any) -> Any:
-        if not this_thread.is_busy:
-            observing(_report, private_members.read_only_file_of(self), "r")
+        observing(_report, private_members.read_only_file_of(self), "r")
         return acquire(self, *args, **kwargs)
 
     manager._acquire_with_cache_info = acquire_observed

@@ -136,13 +136,56 @@ def find_open_output(written: Iterable[str]) -> str | None:
     return min(found, default=None)
 
 
+def observing(handler: Callable[..., None], *args: Any) -> None:
+    """Calls `handler` with the present frame and the arguments, unless this thread is busy."""
+    if this_thread.is_busy or not (running or scripts or is_in_worker_process()):
+        return
+    try:
+        this_thread.is_busy = True
+        handler(sys._getframe(1), *args)
+    except (OSError, TypeError, ValueError):
+        # The access itself will fail with such an argument.
+        pass
+    finally:
+        this_thread.is_busy = False
+
+
+def resolve(name: Any, folder: int | None = None) -> str | None:
+    """The absolute path of a name or a file descriptor, unless it is ignored. `folder` is a `dir_fd`."""
+    path = _path_of(name) if isinstance(name, int) else os.fsdecode(name)
+    if folder is not None and folder >= 0:
+        path = os.path.join(_path_of(folder), path)
+    # After a symbolic link, `..` is the parent of its target.
+    path = os.path.realpath(path) if ".." in path.split("/") else os.path.abspath(path)
+    return None if is_ignored(path) else path
+
+
+def report_path(frame: FrameType, action: str, path: str, *details: Any) -> None:
+    """For a write to a file's contents, which follows a symbolic link."""
+    target = resolve(os.path.realpath(path)) if os.path.islink(path) else path
+    if target is not None and not os.path.isdir(target):
+        report(frame, action, target, *details)
+
+
+def _path_of(descriptor: int) -> str:
+    if sys.platform == "darwin":
+        import fcntl
+
+        return os.fsdecode(fcntl.fcntl(descriptor, fcntl.F_GETPATH, bytes(1024)).rstrip(b"\0"))
+    return os.readlink(f"/proc/self/fd/{descriptor}")
+
+
 def report(frame: FrameType | None, action: str, name: str, *details: Any) -> None:
     """Calls the method `action` of :class:`Accesses`, for an access from `frame`. The thread must be busy."""
     thread = threading.get_ident()
     if (task := running.get(thread)) is not None:
         return _report_to(task, find_caller(frame), action, name, details)
     is_worker = is_in_worker_process()
-    if running and thread not in task_context.functions_by_thread and (is_worker or not _is_main_thread(thread)):
+    if (
+        running
+        and thread not in task_context.functions_by_thread
+        and (is_worker or thread != threading.main_thread().ident)
+    ):
         return _report_from_helper_thread(frame, is_worker, action, name, details)
     if (caller := find_caller(frame)) is None or not _matters(caller, action, name):
         return
@@ -152,10 +195,6 @@ def report(frame: FrameType | None, action: str, name: str, *details: Any) -> No
     elif caller.top_level is not Origin.LIBRARY:
         for script in scripts:
             script(caller, action, name, *details)
-
-
-def _is_main_thread(thread: int) -> bool:
-    return thread == threading.main_thread().ident
 
 
 def _report_from_helper_thread(

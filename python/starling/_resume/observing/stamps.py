@@ -159,6 +159,15 @@ def read_bytes(path: str, offset: int = 0, count: int = -1) -> bytes | None:
         return None
 
 
+def sync_file(path: str) -> None:
+    """Makes a file survive a crash of the machine. A lost entry of its folder only makes the stamp differ."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
 def _of_prefix(path: str, size: int) -> str:
     count = max(0, min(size, _SAMPLE_BYTES))
     sample = read_bytes(path, size - count, count)

@@ -38,25 +38,20 @@ class Effects:
                 self._moves.append((execution, change))
             else:
                 writes[change.path].append(Write(run, execution, change))
-        self._writes = writes
         self.appended = {path: AppendedFile(path, found, log) for path, found in appends.items()}
         self.written = {path: WrittenFile(path, found, self._aside_folder) for path, found in writes.items()}
-        self._by_folder: dict[str, list[WrittenFile]] = collections.defaultdict(list)
-        self._index_folders()
+        self._by_folder: dict[str, list[str]] = collections.defaultdict(list)
+        for path in self.written:
+            self._by_folder[os.path.dirname(path)].append(path)
         read = {it for each in contents.executions.values() for it in each.inputs.items()} if writes else set()
         self.lost_inputs = {path: file for path, file in self.written.items() if _is_lost_input(file, read)}
         """The large inputs that the job has overwritten or removed."""
         self._moved_back: dict[Change, None] = {}
-        self._claimed: set[Execution] = set()
+        self.claimed: set[Execution] = set()
         self.expected: set[str] = set()
         """The files to which a task of the present submission is going to append the first rows again."""
         self.planned: dict[str, str] = {}
         """The outputs of those tasks of the present submission that are to be skipped."""
-
-    def _index_folders(self) -> None:
-        self._by_folder.clear()
-        for path, file in self.written.items():
-            self._by_folder[os.path.dirname(path)].append(file)
 
     def undo(self, includes_finished: bool) -> None:
         """What a task has made of a lost input is never undone."""
@@ -68,16 +63,12 @@ class Effects:
         for execution, move in sorted(self._moves, key=lambda it: -it[1].time):
             if execution in chosen and _rename(move.destination, move.path, execution.outputs.get(move.destination)):
                 self._moved_back[move] = None
-        for path in self._writes.keys() & {*self.appended, *(it.path for it in self._moved_back)}:
-            self.written[path] = WrittenFile(path, self._writes[path], self._aside_folder)
-        self._index_folders()
-        for path in sorted(self.written, reverse=True):
-            executions = {it.execution for it in self.written[path].writes}
-            if executions.isdisjoint(pinned) and (includes_finished or self._is_unfinished(self.written[path])):
-                self.written[path].undo()
-
-    def _is_unfinished(self, file: WrittenFile) -> bool:
-        return file.is_unfinished or not file.writes[-1].execution.is_reusable
+        for path in self.written.keys() & {*self.appended, *(it.path for it in self._moved_back)}:
+            self.written[path] = WrittenFile(path, self.written[path].writes, self._aside_folder)
+        for _, file in sorted(self.written.items(), reverse=True):
+            is_chosen = includes_finished or file.is_unfinished or not file.writes[-1].execution.is_reusable
+            if is_chosen and pinned.isdisjoint(it.execution for it in file.writes):
+                file.undo()
 
     # Inputs.
 
@@ -103,7 +94,7 @@ class Effects:
 
     def _listings(self, folder: str) -> Iterator[str]:
         """The folder as it will be, and as it would be without the files that were not undone."""
-        files = self._by_folder.get(folder, ())
+        files = [self.written[path] for path in self._by_folder.get(folder, ())]
         states = {it.path: self.planned[it.path] for it in files if it.path in self.planned}
         for _ in range(2):
             missing = {os.path.basename(path) for path, stamp in states.items() if stamp == MISSING}
@@ -126,14 +117,11 @@ class Effects:
                 return path
         return None
 
-    def is_claimed(self, execution: Execution) -> bool:
-        return execution in self._claimed
-
     def claim(self, execution: Execution) -> None:
         """Redoes the effects of a task that is skipped."""
-        if execution in self._claimed:
+        if execution in self.claimed:
             return
-        self._claimed.add(execution)
+        self.claimed.add(execution)
         for change in execution.changes:
             if change.operation is Operation.MOVE:
                 _rename(change.path, change.destination, None)
@@ -165,7 +153,7 @@ class Effects:
         """The finished tasks whose effects were undone, and of which this run has repeated none."""
         paths = set(self.find_unclaimed())
         ids = {it.execution for rows in self._find_removed_rows().values() for it in rows} if includes_rows else set()
-        unclaimed = (it for it in self._executions if it.is_reusable and it not in self._claimed)
+        unclaimed = (it for it in self._executions if it.is_reusable and it not in self.claimed)
         return [it for it in unclaimed if it.id in ids or not paths.isdisjoint(it.outputs)]
 
     def _find_removed_rows(self) -> dict[str, list[Append]]:

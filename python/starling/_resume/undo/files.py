@@ -44,8 +44,9 @@ class WrittenFile:
         """True while the path has a version of an earlier run that no task has claimed."""
         self._overwritten = {it.change.before[-32:]: it.change for it in writes if it.change.data is not None}
         """The small versions that later tasks have replaced, by the hash of their contents."""
-        self._aside = next(filter(os.path.lexists, self._aside_paths()), None)
-        self._before_undo = stamps.of_output(self._aside) if self._aside else None
+        self.aside = next(filter(os.path.lexists, self._aside_paths()), None)
+        """Where the version of an earlier run is, while no task has claimed it."""
+        self._before_undo = stamps.of_output(self.aside) if self.aside else None
 
     def _may_be_unfinished(self) -> bool:
         """True if a task has died while it was writing. An older file is that of another machine."""
@@ -78,11 +79,6 @@ class WrittenFile:
         """True if a task has died while it updated an earlier file, which the user may have edited since."""
         return self.is_unfinished and self.original.data is not None and self.original.operation is not Operation.WRITE
 
-    @property
-    def aside(self) -> str | None:
-        """Where the version of an earlier run is, while no task has claimed it."""
-        return self._aside
-
     def is_left_in_place(self) -> bool:
         """True if nothing in this run has claimed or replaced the version of an earlier run."""
         is_file = stamps.size_in(self.found) >= 0
@@ -114,7 +110,7 @@ class WrittenFile:
                 if error.errno != errno.EXDEV:
                     raise
             else:
-                self._aside = aside
+                self.aside = aside
                 return
 
     def _restore(self, change: Change) -> None:
@@ -138,7 +134,7 @@ class WrittenFile:
         return now != FOLDER and (self._is_aside(stamp) or stamp[-32:] in self._overwritten)
 
     def _is_aside(self, stamp: str) -> bool:
-        return self._aside is not None and stamps.are_equal(stamps.of_output(self._aside), stamp)
+        return self.aside is not None and stamps.are_equal(stamps.of_output(self.aside), stamp)
 
     def become(self, stamp: str) -> None:
         is_there = stamps.are_equal(stamps.of_output(self.path), stamp)
@@ -153,8 +149,8 @@ class WrittenFile:
                 os.remove(self.path)
         elif self._is_aside(stamp):
             os.makedirs(os.path.dirname(self.path), exist_ok=True)
-            os.replace(str(self._aside), self.path)
-            self._aside = None
+            os.replace(str(self.aside), self.path)
+            self.aside = None
         elif not is_there and stamp[-32:] in self._overwritten:
             self._restore(self._overwritten[stamp[-32:]])
 
@@ -167,10 +163,10 @@ class WrittenFile:
             self.become(self._before_undo)
 
     def discard(self) -> None:
-        if self._aside is not None:
+        if self.aside is not None:
             with contextlib.suppress(FileNotFoundError):
-                os.remove(self._aside)
-            self._aside = None
+                os.remove(self.aside)
+            self.aside = None
 
 
 def _is_among(stamp: str, versions: Sequence[str]) -> bool:

@@ -6,12 +6,10 @@ import os
 import time
 from typing import TYPE_CHECKING, Final
 
-from starling._core.background_warnings import show_warning
-from starling._protocol.error_format import CONTROL_ESCAPES
 from starling._resume.journal.executions import Operation
 from starling._resume.journal.folder import LocalFolder
 from starling._resume.observing import stamps
-from starling._resume.summary import FINISH_ANYWAY, announce, enumerate_files, overwritten_inputs
+from starling._resume.summary import FINISH_ANYWAY, announce, enumerate_files, overwritten_inputs, warn
 from starling._resume.undo.databases import Databases
 from starling.errors import ResumeError
 
@@ -120,7 +118,7 @@ class UndoPolicy:
                 f"run has written: remove what is outdated and run the program again, {FINISH_ANYWAY}"
             )
         if left:
-            _warn(f"only an earlier run has written {enumerate_files(left)}: remove what is outdated")
+            warn(f"only an earlier run has written {enumerate_files(left)}: remove what is outdated")
 
     def _check_omitted_tasks(self) -> None:
         job, effects = self._job, self._job.effects
@@ -167,7 +165,3 @@ class UndoPolicy:
         if removed := job.effects.discard(keep_in):
             place = f"moved to {keep_in}" if keep_in else "removed"
             announce(f"what only an earlier run has written to {enumerate_files(removed)} was {place}")
-
-
-def _warn(text: str) -> None:
-    show_warning(text.translate(CONTROL_ESCAPES))

@@ -1,46 +1,40 @@
-"""`Run`: what the wrappers of writers need from a client that has a journal."""
+"""`WriterContext`: what the wrappers of writers need from a client that has a journal."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from inspect import BoundArguments
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from starling._resume.dask_io.location import Location
 from starling._resume.dask_io.omitted_calls import IS_LAZY
 from starling._resume.dask_io.targets import Target
-from starling._resume.dask_io.tracker import FileTracker, tracker_of
 from starling._resume.fingerprints.hashing import Facts, Hasher
 from starling._resume.journal.records import digest
 
 if TYPE_CHECKING:
-    from inspect import BoundArguments
-
     from starling._resume.journal_run import JournalRun
 
 
-class Run(NamedTuple):
+class WriterContext(NamedTuple):
     job: JournalRun
     fingerprint_collections: Callable[[Sequence[Any], bool], bytes | None]
 
-    @property
-    def files(self) -> FileTracker:
-        return tracker_of(self.job)
-
     def call(self, wrapper: Callable[..., Any], write: Callable[..., Any], call: BoundArguments) -> Any:
         """Calls the wrapper of a writer, and records that the write has ended."""
-        counts = {target: target.call_count for target in self.files.targets}
+        counts = {target: target.call_count for target in list(self.job.files.targets.values())}
         is_lazy = not call.arguments.get("compute", True)
         result = wrapper(self, write, call)
-        for target in self.files.targets:
+        for target in list(self.job.files.targets.values()):
             if target.call_count != counts.get(target, 0):
-                target.set_flags([IS_LAZY] * is_lazy)
+                target.set_flags(*[IS_LAZY] * is_lazy)
                 target.end_call()
         return result
 
     def open_target(self, location: Location) -> Target:
         """For a writer whose calls are recorded."""
-        target = self.files.targets.open(location)
-        self.files.omitted_calls.check_call(target)
+        target = self.job.files.targets.open(location)
+        self.job.files.omitted_calls.check_call(target)
         return target
 
     def hash(self, values: Sequence[Any]) -> str | None:
