@@ -226,10 +226,17 @@ class StagedGraph:
 
     def _copy(self, wanted: Collection[Key]) -> TaskGraph:
         graph = self._graph
-        copy = TaskGraph(self._nodes, dict.fromkeys(wanted), graph.annotations, graph.options)
-        copy.has_named_layer, copy.earlier = graph.has_named_layer, graph.earlier
-        copy.retained, copy.scattered, copy.resume_plan = graph.retained, graph.scattered, graph.resume_plan
-        return copy
+        return TaskGraph(
+            self._nodes,
+            dict.fromkeys(wanted),
+            graph.annotations,
+            graph.options,
+            has_named_layer=graph.has_named_layer,
+            earlier=graph.earlier,
+            retained=graph.retained,
+            scattered=graph.scattered,
+            resume_plan=graph.resume_plan,
+        )
 
     def _culled(self, wanted: Collection[Key]) -> TaskGraph:
         graph = self._copy(wanted)

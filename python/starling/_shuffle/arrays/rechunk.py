@@ -1,4 +1,7 @@
-"""A rechunk as exchanges. A piece is a box of its source, and a target waits only for the sources that it overlaps."""
+"""A rechunk as exchanges. A piece is a box of its source, and a target waits only for the sources that it overlaps.
+
+`_plan_axis` chooses the pieces, for the bundles of `grid.Bundler`. Workers run `write_block` and `read_boxes`.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""Computes the targets of a shuffle by columns, as Dask does. For a small partition, Dask's task spends most of its
-time on selecting columns and on `meta`."""
+"""Computes the target partition of each row in a shuffle by columns, as Dask does. For a small partition, Dask's task
+spends most of its time on selecting columns and on `meta`."""
 
 from __future__ import annotations
 

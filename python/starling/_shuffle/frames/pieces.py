@@ -14,7 +14,6 @@ summary, and reads find it in the shuffle's plan. A *slot* is the position of a 
 from __future__ import annotations
 
 import itertools
-import sys
 from collections.abc import Iterator, Sequence
 from types import SimpleNamespace
 from typing import Any, Final
@@ -33,6 +32,7 @@ from starling._dask_compat.frames import (
     concat_partitions,
     frame_from_blocks,
 )
+from starling._protocol import fingerprints
 from starling._protocol.portable_functions import PortableFunction
 from starling._shuffle.frames.sizes import summarize_sizes
 from starling._shuffle.frames.suspects import check_attempts
@@ -83,11 +83,9 @@ def shuffle_write(frame: pd.DataFrame, settings: SimpleNamespace) -> list[Any]:
     ]
     sizes = summarize_sizes(frame, order, counts, size, settings)
     summary = {"layout": vars(layout), "record": record, "has_rows": len(order) > 0, "sizes": sizes}
-    # A worker of an earlier release lacks this module.
-    if (fingerprints := sys.modules.get("starling._protocol.fingerprints")) is not None:
-        rows = frame.take(order[: counts[(counts > 0).argmax()]])
-        # Reads decode a recomputed piece with the record of the first run.
-        summary[fingerprints.SUPPLIED_KEY] = fingerprints.of_sample(counts.tolist(), (rows, str(record)))
+    rows = frame.take(order[: counts[(counts > 0).argmax()]])
+    # Reads decode a recomputed piece with the record of the first run.
+    summary[fingerprints.SUPPLIED_KEY] = fingerprints.of_sample(counts.tolist(), (rows, str(record)))
     return [*pieces, summary]
 
 

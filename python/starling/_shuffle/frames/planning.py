@@ -219,10 +219,8 @@ class Planner:
 
     def _check_attempts(self, shuffle: Shuffle, output: Any, target: int) -> None:
         """Makes the tasks that hold a partition of several ranges fail early, as a read of all sources does."""
-        nodes, check = (
-            self._graph.pending_nodes(),
-            Task(None, suspects.check_attempts, TaskRef(shuffle.plan_key), target),
-        )
+        nodes = self._graph.pending_nodes()
+        check = Task(None, suspects.check_attempts, TaskRef(shuffle.plan_key), target)
         for key in (output, *self._dependents.get(output, ())):
             node: Any = nodes.get(key)
             if type(node) is Task and node.func is not pieces.shuffle_write:

@@ -14,6 +14,7 @@ from starling._protocol.portable_functions import PortableFunction
 from starling._shuffle.frames.sizes import check_sizes
 
 
+@PortableFunction
 def plan_reads(summaries: list[dict[str, Any]], settings: SimpleNamespace) -> SimpleNamespace:
     """The distinct layouts and record dtypes, and the numbers of each source's. Raises an error if a partition is
     too large, so that no read fetches it. `Shuffle.plan_task` describes the settings."""

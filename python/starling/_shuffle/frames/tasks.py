@@ -32,14 +32,12 @@ from starling._dask_compat.graphs import Task, TaskRef
 from starling._frames.checks import self_checks
 from starling._frames.checks.probes import shuffle_example
 from starling._frames.expressions import Expr, is_expr, operation_of
-from starling._protocol.portable_functions import PortableFunction
 from starling._shuffle.frames import pieces
 from starling._shuffle.frames.summaries import plan_reads
 
 logger: Final = logging.getLogger("starling.native")
 
 _DASK_MAX_BRANCH: Final = 32
-_plan_reads: Final = PortableFunction(plan_reads)
 
 
 @dataclasses.dataclass(frozen=True, eq=False)
@@ -166,7 +164,7 @@ class PlanFunction:
         return plan_reads(*args)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _plan_reads.__reduce__()
+        return plan_reads.__reduce__()
 
     def __dask_tokenize__(self) -> str:
         return self.shuffle.plan_key
