@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import collections
 import contextlib
+import copy
 import errno
 import math
 import os
@@ -383,8 +384,9 @@ class JournalRun:
                 with self.lock:
                     self._manifest.is_saved, self._manifest.retry_at = False, math.inf
                     self._save_manifest()
-            if self.publish is not None and published is not self.summary:
-                published = self.summary
+            if self.publish is not None and published != self.summary:
+                with self._counting:
+                    published = copy.deepcopy(self.summary)
                 self.publish(self)
             if time.monotonic() >= next_summary and self.summary.tasks and self._print_summary():
                 next_summary = time.monotonic() + _SUMMARY_INTERVAL_SECONDS
