@@ -217,6 +217,16 @@ def test_persisted_results_of_one_region_and_errors_reach_the_client(client):
             ((x.astype(int) + 9) ** da.full(5, -1)).sum().compute()
 
 
+def test_a_large_graph_with_lazy_tasks_and_templates_gives_numpys_results(client):
+    values = np.random.default_rng(2).normal(size=(1100, 3, 4))
+    x, weights = read(values, (1, 3, 4)), read(values[0], (3, 4))
+    with dask.config.set(ANY_SIZE | {"scheduler": client}):
+        results = dask.compute((x * da.exp(weights)).mean(0), (x[1:] * 2).max((1, 2)), (x - x.mean(0)).var())
+    expected = (values * np.exp(values[0])).mean(0), (values[1:] * 2).max((1, 2)), (values - values.mean(0)).var()
+    for ours, theirs in zip(results, expected, strict=True):
+        np.testing.assert_allclose(ours, theirs)
+
+
 def test_compare_reports_a_rule_that_differs(client):
     def corrupt():
         from starling._blocks.rules import table

@@ -40,7 +40,7 @@ def test_workers_share_the_imports_but_no_random_state_and_leave_no_process():
 
 def test_a_crash_is_reported_with_its_status_and_a_cancelled_process_is_reaped():
     with start() as client:
-        with pytest.raises(KilledWorker, match="SIGSEGV|signal 11"):
+        with pytest.raises(KilledWorker, match=r"SIGSEGV|signal 11"):
             client.submit(lambda: os.kill(os.getpid(), signal.SIGSEGV)).result()
         with pytest.raises(KilledWorker, match="7"):
             client.submit(os._exit, 7).result()
