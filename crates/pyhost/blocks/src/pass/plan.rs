@@ -90,7 +90,7 @@ impl Plan {
     /// 3. the list of steps, each with its type, the list of its inputs, and its operation: 0 and an array for a load,
     ///    1 and NumPy's function, context and auxiliary data for a loop, 2 for a cast, or 3 for a selection;
     /// 4. 0 and the output array; or 1, 2 or 3 for a sum, minimum or maximum, followed by 1 if NaN is skipped, the
-    /// array,    type and group stride of both the values and the counts, the array of codes, and the number of groups.
+    ///    array, type and group stride of both the values and the counts, the array of codes, and the number of groups.
     pub(super) fn decode(words: &[i64]) -> Option<Plan> {
         let mut words = Words(words.iter());
         let shape = words.list(|words| words.index().filter(|length| *length > 0))?;
