@@ -8,6 +8,8 @@ import importlib.metadata
 import os
 import subprocess
 import sys
+import tempfile
+import time
 from pathlib import Path
 
 import dask.array as da
@@ -44,6 +46,14 @@ def try_to_issue_ticket() -> str:
     return subprocess.run(command, capture_output=True, text=True, check=False).stderr
 
 
+def orphan_is_reaped() -> bool:
+    orphan = subprocess.check_output("sleep 0.1 & echo $!", shell=True, text=True).strip()
+    deadline = time.monotonic() + 60
+    while os.path.exists(f"/proc/{orphan}") and time.monotonic() < deadline:
+        time.sleep(0.1)
+    return not os.path.exists(f"/proc/{orphan}")
+
+
 assert importlib.metadata.version("starling-cluster") == starling.__version__
 
 with Client() as client:
@@ -63,4 +73,10 @@ with Client() as client:
         check_credentials(candidates, "worker")
     refusal = client.submit(try_to_issue_ticket).result()
     assert "needs the cluster's secret" in refusal, refusal
+    assert client.submit(orphan_is_reaped).result(), "process 1 of the worker leaves zombies"
+
+    # The workers have no index here, so the environment is empty.
+    with tempfile.NamedTemporaryFile(suffix=".txt") as requirements, Client(environment=requirements.name) as own:
+        prefix = own.submit(lambda: sys.prefix).result()
+        assert "environments" in prefix, prefix
     print(host)

@@ -88,7 +88,8 @@ class Kubernetes:
     def _desired_pods(self) -> Iterator[tuple[str, Any]]:
         for name, spec in self._specs("StatefulSet").items():
             yield from ((f"{name}-{index}", spec["template"]) for index in range(spec["replicas"]))
-        yield from ((name, spec["template"]) for name, spec in self._specs("Deployment").items() if spec["replicas"])
+        deployments = self._specs("Deployment").items()
+        yield from ((name, spec["template"]) for name, spec in deployments if spec.get("replicas", 1))
 
     def _specs(self, kind: str) -> dict[str, Any]:
         return {name: manifest["spec"] for (object_kind, name), manifest in self.objects.items() if object_kind == kind}

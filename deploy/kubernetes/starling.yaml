@@ -4,6 +4,7 @@
 #     kubectl apply -f deploy/kubernetes/starling.yaml
 #     kubectl wait --for=jsonpath='{.status.readyReplicas}'=3 statefulset/starling --timeout=5m
 #     deploy/kubernetes/issue-tickets
+#     kubectl scale deployment starling-worker --replicas 3
 #     kubectl exec starling-0 -- starling status --wait 3
 #
 # Replace `starling:0.2.0` with your image. Only the schedulers have the cluster's secret. Workers
@@ -74,8 +75,10 @@ spec:
           # A scheduler is ready before it has a leader: the next pod starts only then.
           readinessProbe:
             tcpSocket: {port: node}
+          # The kernel accepts connections even for a frozen process.
           livenessProbe:
-            tcpSocket: {port: node}
+            httpGet: {path: /health, port: dashboard}
+            timeoutSeconds: 5
             initialDelaySeconds: 60
             failureThreshold: 6
           resources:
@@ -121,7 +124,7 @@ metadata:
   name: starling-worker
   labels: {app.kubernetes.io/name: starling}
 spec:
-  replicas: 3
+  # It has no `replicas`, so that an upgrade keeps the number that you or an autoscaler have set.
   strategy: {type: Recreate}
   selector:
     matchLabels: {app.kubernetes.io/name: starling, app.kubernetes.io/component: worker}
