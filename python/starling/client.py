@@ -198,6 +198,9 @@ class Client(
         elif target and (taken := take_over(target, name, seconds(timeout), bool(secret_file or insecure))):
             self.cluster, self._owned = cast(Cluster, taken), taken._takeover
             self._session, self._setting = self._owned.session, ClientSetting(self)
+            # These configure the Dask cluster and the way to it, so they must not warn that they have no effect.
+            of_dask = ("distributed.comm.", "distributed.scheduler.")
+            settings = {key: value for key, value in settings.items() if not key.startswith(of_dask)}
         elif address is None and scheduler_file is None:
             if resume is not None and options.get("processes", True):
                 options["env"] = {**(options.get("env") or {}), task_context.OBSERVE_VARIABLE: "1"}

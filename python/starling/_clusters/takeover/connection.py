@@ -84,6 +84,10 @@ class Takeover:
         assert self.companion is not None
         return self.companion.session
 
+    @property
+    def dashboard_token(self) -> str:
+        return str(self._status["dashboard_token"])
+
     def port_of(self, service: str) -> int:
         """The local port of the takeover's `scheduler` or `dashboard`."""
         return int(self._listeners[service].getsockname()[1])

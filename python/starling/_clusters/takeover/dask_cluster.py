@@ -44,10 +44,9 @@ class DaskCluster:
     @property
     def dashboard_link(self) -> str | None:
         """The link to Starling's dashboard: below the platform's link to Dask's, or else through the bridge."""
-        session = self._takeover.session
-        if session.is_over:
+        if self._takeover.session.is_over:
             return None
-        fragment = f"token={session.rpc('dashboard')['token']}"
+        fragment = f"token={self._takeover.dashboard_token}"
         link = urllib.parse.urlsplit(getattr(self._manager, "dashboard_link", None) or "")
         if link.path.endswith("/status"):
             return link._replace(path=f"{link.path.removesuffix('status')}starling/", fragment=fragment).geturl()

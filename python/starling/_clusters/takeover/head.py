@@ -99,7 +99,7 @@ class _Reporter:
     def run(self) -> None:
         threading.Thread(target=self._read_keeper, daemon=True).start()
         port = _port_of(self._session.rpc("scheduler")["address"])
-        self._send({"ports": {"scheduler": port, "dashboard": self._dashboard_port}})
+        self._send({"ports": {"scheduler": port, "dashboard": self._dashboard_port}, "token": self._token})
         pause = 0.0
         while not self._is_stopped.wait(pause):
             if self._session.is_over:

@@ -70,7 +70,7 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
     def __init__(self, scheduler: Any, sources: dict[str, str]) -> None:
         self._scheduler, self._sources, self._changes = scheduler, sources, Changes()
         self._id = secrets.token_hex(8)
-        self._secret = ""
+        self._secret = self._dashboard_token = ""
         self._files: FileStore | None = None
         """Set by the first client, together with the secret."""
         self._leases: dict[str, float] = {"": _FIRST_CLIENT_SECONDS}
@@ -200,7 +200,7 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
                 logger.info("Starling runs in the cluster")
                 plugin = self._scheduler.worker_plugins[HANDLER] = pickle.dumps(Loaded(self._sources, "worker_agent"))
                 self._plugin_added = spawn(self._broadcast(op="plugin-add", plugin=plugin))
-            self._ports = report["ports"]
+            self._ports, self._dashboard_token = report["ports"], report["token"]
             self._host.tell(send=json.dumps(self._target_duration))
             self._changes.notify()
         else:
@@ -289,6 +289,7 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
         return {
             "failure": self._failure,
             "secret": self._secret,
+            "dashboard_token": self._dashboard_token,
             "is_ready": load is not None,
             "wanted": sorted(self._files.wanted) if release.digest == self._files.release.digest else [],
             "chunks": self._files.chunks,
