@@ -3,16 +3,36 @@ it."""
 
 from __future__ import annotations
 
+import contextlib
 import os
+import sys
 
 descriptor = -1
 """It stays open, since the dynamic loader knows a library by its path in `/proc/self/fd`."""
+_contents = b""
 
 
 def receive(received: int) -> None:
-    """Keeps the first library. Slots that are threads of one process each get one."""
+    """Keeps the first library."""
     global descriptor
     if descriptor < 0:
         descriptor = received
     else:
         os.close(received)
+
+
+def receive_contents(received: int) -> None:
+    """Like :func:`receive` in the user's own process, which keeps no descriptor unless its tasks use the kernels."""
+    global _contents
+    _contents = _contents or os.pread(received, os.fstat(received).st_size, 0)
+    os.close(received)
+
+
+def find_descriptor() -> int:
+    """-1 if this process has no library."""
+    if descriptor < 0 and _contents and sys.platform == "linux":
+        with contextlib.suppress(OSError), open(os.memfd_create("starling-kernels"), "wb") as file:
+            file.write(_contents)
+            file.flush()
+            receive(os.dup(file.fileno()))
+    return descriptor

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from starling import _os, errors
 from starling._clusters.deploy.companion import Companion
-from starling._core import open_clients, task_context, task_options, thread_context
+from starling._core import kernel_library, open_clients, task_context, task_options, thread_context
 from starling._core.task_context import functions_by_thread
 from starling._protocol import pinned_results, wire
 from starling._protocol.wire import Connection, Frame, Received
@@ -271,6 +271,8 @@ class ThreadSlot(slot.Slot):
             self._thread_worker.start(frame.descriptor)
             self._connection.put(wire.HELLO, 0, slot.hello().encode())
             self._connection.flush()
+        elif frame.kind == wire.KERNELS:
+            kernel_library.receive_contents(frame.descriptor)
         elif frame.kind == wire.PRIORITY:
             task_options.base_priority.set(struct.unpack("<i", frame.body)[0])
         else:

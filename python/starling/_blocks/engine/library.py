@@ -22,7 +22,7 @@ _CAPSULE_NAME: Final = b"numpy_1.24_ufunc_call_info"
 
 def load() -> Any:
     """Its functions release the GIL."""
-    if (library := _open(kernel_library.descriptor)) is None:
+    if (library := _open(kernel_library.find_descriptor())) is None:
         raise Declined("this process has no kernels")
     return library
 
