@@ -23,6 +23,8 @@ from typing import Final
 
 from starling._clusters.deploy.program import IMPORTS_VARIABLE
 
+assert sys.platform == "linux"
+
 _IGNORED_SIGNALS: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2, signal.SIGXCPU)
 """A batch system sends these to all processes of a job, whose tasks may then still finish."""
 _FORK_SAFE_THREAD: Final = "jemalloc_bg_thd"
@@ -31,7 +33,6 @@ _FORK_SAFE_THREAD: Final = "jemalloc_bg_thd"
 
 def serve(node: socket.socket) -> socket.socket:
     """Returns only in a child, with its socket to the node."""
-    assert sys.platform == "linux"
     handlers = {number: signal.signal(number, signal.SIG_IGN) for number in _IGNORED_SIGNALS}
     try:
         os.close(os.pidfd_open(os.getpid()))
@@ -92,7 +93,6 @@ class _Server:
 
     def _fork(self, slot_socket: int, status_socket: int) -> bool:
         """True in the child."""
-        assert sys.platform == "linux"
         self._descriptors.add(status_socket)
         with warnings.catch_warnings():
             warnings.simplefilter("ignore", DeprecationWarning)
@@ -117,7 +117,6 @@ class _Server:
         return False
 
     def _report_exit(self, child: int, status_socket: int) -> None:
-        assert sys.platform == "linux"
         ended = os.waitid(os.P_PID, child, os.WEXITED | os.WNOWAIT)
         assert ended is not None
         _send(status_socket, ended.si_status << 8 if ended.si_code == os.CLD_EXITED else ended.si_status)

@@ -44,7 +44,7 @@ def main() -> None:
         hooks.install_in_worker()
     imported_sources.recorder.tracks_variables = False
     with environment.preparing():
-        if options.fork_server:
+        if sys.platform == "linux" and options.fork_server:
             from starling._worker import fork_server
 
             _attach(node_socket := fork_server.serve(node_socket))
