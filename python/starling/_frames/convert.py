@@ -60,7 +60,8 @@ def _array(partition: Any, number: int, field: Field) -> Any:
         level, names = field.key
         if list(partition.index.names) != names:
             raise MetaMismatch(f"the index is {partition.index.names} in partition {number}, but {names} in meta")
-        values = partition.index.get_level_values(level)
+        # pandas takes a number for the name of a level, if there is one.
+        values = partition.index.set_names([None] * len(names)).get_level_values(level)
     else:
         values = partition.get(field.key) if partition.ndim == 2 else partition
     actual_dtype = getattr(values, "dtype", "missing")

@@ -30,6 +30,7 @@ intercepted."""
 _metas: Final[ContextVar[MetaCache | None]] = ContextVar("metas", default=None)
 """Set inside a planned computation."""
 _TASK_HOOKS: Final = (
+    ("lower_reduction", "task_faults.lower_numbered_keys"),
     ("lower_reduction", "task_order.lower_reduction"),
     ("lower_sort", "task_order.lower_sort"),
     ("lower_set_index", "task_order.lower_set_index"),
@@ -39,6 +40,7 @@ _TASK_HOOKS: Final = (
     ("simplify_set_index", "task_faults.simplify_set_index"),
     ("simplify_sort", "task_faults.simplify_sort"),
     ("resample_divisions", "task_faults.resample_divisions"),
+    ("reduction_meta", "task_faults.grouping_meta"),
     ("sort_divisions", "sort_divisions.calculate_divisions"),
 )
 """Patches of Dask's expressions, each with its wrapper in `_frames`, which make tasks agree with the engine."""

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
+from numbers import Number
 from typing import Any
 
 import pandas as pd
 
-from starling._dask_compat.expressions import NLargest, NUnique, plain_column_projection
+from starling._dask_compat.expressions import GroupByBase, NLargest, NUnique, plain_column_projection
 from starling._dask_compat.frames import concat_partitions
 from starling._frames.expressions import Expr, as_list, is_expr, operation_of, options_of
 from starling._frames.task_order import TOP_K_ENDS, TopK, is_pandas, may_adjust
@@ -34,6 +36,41 @@ class NUniqueWithMissingKeys(NUnique):  # type: ignore[misc]
     @PortableFunction
     def aggregate(chunks: list[Any], levels: Any, name: Any) -> Any:
         return concat_partitions(chunks).groupby(level=levels, observed=True, dropna=False)[name].nunique()
+
+
+@PortableFunction
+def _with_level_aliases(numbers: list[Any], combine: Any, chunks: list[Any], *args: Any, **kwargs: Any) -> Any:
+    aliases = {number: f"__level {number}__" for number in numbers}
+    groups = combine([chunk.rename_axis(index=aliases) for chunk in chunks], *args, **kwargs)
+    return groups.rename_axis(index={alias: number for number, alias in aliases.items()})
+
+
+def _numbered_levels(expr: Expr) -> list[Any]:
+    """Dask combines partial groups by the positions of their levels, which pandas takes for the names of these."""
+    if not isinstance(expr, GroupByBase) or operation_of(expr) in ("groupby.Cov", "groupby.Corr"):
+        return []
+    names = [key.name if is_expr(key) and key.ndim == 1 else key for key in expr.by]
+    if operation_of(expr) == "groupby.ValueCounts":
+        names += expr.frame.columns if expr.frame.ndim == 1 else [expr.operand("_slice")]
+    numbers = [name for name in names if isinstance(name, Number)]
+    return numbers if numbers and names[1:] and is_pandas(expr.frame) and may_adjust(expr, "numbered keys") else []
+
+
+def grouping_meta(by_dask: Any, expr: Expr) -> Any:
+    if not (numbers := _numbered_levels(expr)):
+        return by_dask(expr)
+    return _with_level_aliases(numbers, expr.aggregate, [expr._meta_chunk], **expr.aggregate_kwargs).iloc[:0]
+
+
+def lower_numbered_keys(lower: Any, expr: Expr) -> Expr:
+    step = lowered = lower(expr)
+    if not (numbers := _numbered_levels(expr)):
+        return lowered
+    while "aggregate" not in options_of(step):
+        step = step.frame
+    names = options_of(step).keys() & {"combine", "aggregate"}
+    functions = {name: partial(_with_level_aliases, numbers, step.operand(name)) for name in names}
+    return lowered.substitute(step, step.substitute_parameters(functions))
 
 
 def lower_grouping(lower: Any, expr: Expr) -> Expr:

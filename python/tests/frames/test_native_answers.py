@@ -8,6 +8,7 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from frame_comparison import difference_in_any_order
 from pandas.testing import assert_frame_equal, assert_series_equal
 
 import starling
@@ -121,6 +122,36 @@ def test_a_join_on_numbered_columns_fills_the_left_key(how, labels):
     assert_series_equal(total.compute(), expected)
     assert outcomes == {"native": 1}
     assert_series_equal(total.compute(scheduler="sync"), expected)
+
+
+@pytest.mark.parametrize(
+    "aggregate",
+    [
+        lambda f, _: f.groupby([1, 0])[2].sum(),
+        lambda f, _: f.groupby([1, "cost"])[2].var(),
+        lambda f, _: f.groupby([1, 0], dropna=False)[2].nunique(),
+        lambda f, _: f.groupby("cost")[0].value_counts(),
+        lambda f, _: f.groupby([f[2] % 2, f[0]]).cost.max(),
+        lambda f, options: f.groupby([2, 0, 1]).agg({"cost": "mean"}, **options),
+        lambda f, options: f.groupby([1, 0])[2].sum(**options).reset_index().groupby([1, 0])[2].max(**options),
+    ],
+)
+@pytest.mark.parametrize("scheduler", [None, "sync"])
+def test_numbered_keys_are_not_taken_for_positions(aggregate, scheduler):
+    rows = np.arange(60)
+    data = pd.DataFrame({0: rows % 4, 1: rows % 3 + 0.5, 2: rows % 7, "cost": rows % 5})
+    lazy, expected = aggregate(dd.from_pandas(data, 3), {"split_out": 2}), aggregate(data, {})
+    assert lazy._meta.index.dtypes.tolist() == expected.index.dtypes.tolist()
+    assert not difference_in_any_order(lazy.compute(scheduler=scheduler), expected)
+
+
+def test_numbered_levels_keep_their_values_in_a_shuffle_and_on_the_engine():
+    groups = dd.from_pandas(BILLS.set_axis([1, 0, 2], axis=1).astype(int), 3).groupby([1, 0]).sum(split_out=2).persist()
+    expected = groups.compute().reset_index()
+    assert not difference_in_any_order(groups.shuffle(2).compute().squeeze(), groups.compute().squeeze())
+    outcomes.clear()
+    assert groups.reset_index()[1].sum().compute() == expected[1].sum()
+    assert outcomes == {"native": 1}
 
 
 def test_a_join_on_the_column_0_ignores_other_common_columns():

@@ -459,6 +459,9 @@ WRAPPER_PROBES: Final = {
     "missing nunique keys": Probe(
         lambda t: t.groupby("g", dropna=False).n.nunique(split_out=1), "i8 | 0:2 1:1 -:1", classes=["groupby.NUnique"]
     ),
+    "numbered keys": Probe(
+        lambda t: t.rename(columns={"k": 1, "n": 0}).groupby([1, 0]).size().index, "0,2 0,3 1,-4 1,7", _GROUPS
+    ),
     "stable sort": Probe(
         lambda t: t.sort_values("key", na_position="first", **_TASKS).index,
         "13 0 3 6 9 12 15 18 21 2 5 8 11 14 17 20 1 4 7 10 16 19 | ",

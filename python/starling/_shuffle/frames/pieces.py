@@ -115,7 +115,8 @@ def _levels_of(index: pd.Index) -> list[Any] | None:
     """The values of each level, or None if they do not suffice to restore the index."""
     levels = [index]
     if type(index) is pd.MultiIndex:
-        levels = [index.get_level_values(number) for number in range(index.nlevels)]
+        # pandas takes a number for the name of a level, if there is one.
+        levels = list(map(index.set_names([None] * index.nlevels).get_level_values, range(index.nlevels)))
         if any(values.dtype != level.dtype for values, level in zip(levels, index.levels, strict=True)):
             return None
     return [level.to_numpy() if isinstance(level.dtype, np.dtype) else level.array for level in levels]
