@@ -16,7 +16,6 @@ class FailureKind(enum.Enum):
     OLD_WORKERS_CANNOT_WRITE_JOIN = "the workers cannot write a join|workers do not know the function dask_partition"
     META_MISMATCH = "MetaMismatch"
     PARQUET_REFUSED = "Parquet error"
-    MODULE_MISSING = r"(?:cannot read block (?P<block>\d+) of (?P<source>\S+): )?ModuleNotFoundError"
     CSV_BLOCK_UNREADABLE = r"cannot read block (?P<block>\d+) of (?P<source>\S+):"
     NOBODY_LISTENS = "^nobody listens"
     NO_SECRET = "^no cluster secret was found"

@@ -20,7 +20,6 @@ from starling._frames.compute import outcomes
 from starling._frames.plan.costs import CostModel
 from starling._frames.plan.planner import PlanRequest, make_plan
 from starling._frames.tasks import csv_tasks
-from starling._frames.tasks.file_inspection import FileInspector
 from starling._protocol import serialization
 
 pytestmark = pytest.mark.full_program
@@ -72,8 +71,7 @@ def test_options_keep_the_order_and_labels_of_blocks(tmp_path, text, options):
     assert_as_dask(rows[list(rows.columns[1:])])
 
 
-def test_the_engine_reads_plain_files_without_python_workers(tmp_path, monkeypatch):
-    monkeypatch.setattr(FileInspector, "can_run_tasks", lambda _: False)
+def test_the_engine_reads_plain_files_with_options(tmp_path):
     dtypes = {"k": "uint8", "n": "int16", "x": "float32", "flag": bool}
     path = write(tmp_path, (HEADER + ROWS).replace(",", "\t"))
     rows = dd.read_table(path, dtype=dtypes, na_values="-", parse_dates=["time"])

@@ -15,7 +15,6 @@ from starling._frames.checks import pandas_quirks, self_checks
 from starling._frames.compute import outcomes
 from starling._frames.explain import fallback
 from starling._frames.plan import costs
-from starling._frames.translate.rules import csv_files
 from starling._sql import arrow_exchange
 
 pytestmark = pytest.mark.full_program
@@ -62,19 +61,11 @@ def test_a_client_prepares_the_engine_only_for_programs_that_may_use_it():
     assert printed.split() == ["False", "False", "True", "None"]
 
 
-def test_small_csv_needs_no_tasks(csv, monkeypatch):
-    rows = dd.read_csv(csv)
-    narrow, wide = rows.groupby("s").x.sum(), rows.groupby(["s", "k"]).x.sum()
-
-    def by_tasks():
-        return ["tasks parse" in starling.explain(lazy) for lazy in (narrow, wide)]
-
-    assert by_tasks() == [False, False]
-    assert_as_tasks(wide)
-    monkeypatch.setattr(csv_files, "_TINY_BYTES", 0)
-    assert by_tasks() == [False, TASKS_PARSE_FASTER]
-    monkeypatch.setattr(csv_files, "SMALL_CSV_BYTES", 0)
-    assert by_tasks() == [TASKS_PARSE_FASTER] * 2
+def test_plain_csv_needs_no_tasks(csv):
+    groups = dd.read_csv(csv).groupby(["s", "k"]).sum()
+    with dask.config.set({"starling.native-min-size": 0}):
+        assert "rows.csv" in starling.explain(groups)
+    assert_as_tasks(groups)
 
 
 def test_large_csv_stays_in_python_if_every_column_is_needed(csv, tmp_path, monkeypatch):
@@ -87,7 +78,7 @@ def test_large_csv_stays_in_python_if_every_column_is_needed(csv, tmp_path, monk
         return ["engine:" in starling.explain(lazy) for lazy in (*groupings, *writes)]
 
     assert on_engine() == [True] * 4
-    monkeypatch.setattr(costs, "SMALL_CSV_BYTES", 0)
+    monkeypatch.setattr(costs, "_SMALL_CSV_BYTES", 0)
     assert on_engine() == [False, True, not TASKS_PARSE_FASTER, True]
 
 

@@ -71,7 +71,6 @@ def test_a_new_match_is_found(source: str) -> None:
             "RuntimeError: cannot read block 12 of read-a1: ValueError: x",
             (FailureKind.CSV_BLOCK_UNREADABLE, "read-a1", 12),
         ),
-        ("cannot read block 0 of read-a1: ModuleNotFoundError: x", (FailureKind.MODULE_MISSING, "read-a1", 0)),
         ("the task says that nobody listens", (FailureKind.OTHER,)),
     ],
 )

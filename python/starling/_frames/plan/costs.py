@@ -14,6 +14,7 @@ from fsspec.implementations.local import LocalFileSystem
 from starling._dask_compat.expressions import Elemwise, InternalsChanged, fused_members
 from starling._dask_compat.frames import from_pandas_data, parquet_dataset
 from starling._dask_compat.parquet_reads import arrow_files
+from starling._frames.checks import pandas_quirks
 from starling._frames.decline import Code, Decline, Reason, require
 from starling._frames.expressions import REDUCTIONS, Expr, ndim_of, operation_of, walk
 from starling._frames.plan.fragment import Fragment
@@ -27,7 +28,6 @@ from starling._frames.translate.frame import Shuffle
 from starling._frames.translate.python_steps import KEY_KINDS, Evaluation, Step
 from starling._frames.translate.rules.aggregates import GROUPINGS, picks_rows
 from starling._frames.translate.rules.csv import CsvTable, require_csv
-from starling._frames.translate.rules.csv_files import SMALL_CSV_BYTES, tasks_parse_faster
 from starling._frames.translate.rules.parquet_tasks import ParquetTasks
 from starling._frames.translate.rules.persisted import PersistedTable, persisted_futures
 from starling._frames.translate.rules.resample import RESAMPLINGS
@@ -47,6 +47,8 @@ _LOWERED_HEAVY: Final = {"TreeReduce", "BlockwiseMerge", "BroadcastJoin", "TaskS
 _UNKNOWN_PARTITION_BYTES: Final = 2**20
 _PENDING_FRAME_BYTES: Final = 2**30
 """For a persisted frame without a finished partition. Its tasks then take longer than the fixed cost of a query."""
+_SMALL_CSV_BYTES: Final = 64 * 2**20
+"""Parsing this takes less time than a new worker process needs to import dask.dataframe."""
 _SCANS_MAX: Final = 8
 _NARROW_COLUMNS_MAX: Final = 32
 """Up to this number of columns, a query pays from the minimum size on."""
@@ -71,10 +73,6 @@ class CostModel:
         self._nbytes_min = nbytes_min
         self._sizes: dict[str, int] = {}
         self._selectivities: dict[str, float] = {}
-
-    @property
-    def is_enabled(self) -> bool:
-        return bool(self._nbytes_min)
 
     def check_inputs(self, roots: list[Expr]) -> None:
         """A quick check before translation: requires a heavy operation, and large enough inputs."""
@@ -206,14 +204,15 @@ class CostModel:
         if len(tables) == 1 and isinstance(table := tables[0], CsvTable):
             fields = {field.name for field in table.fields if field.source == "column"}
             needs_all = len(fields & fragment.names) == len(require_csv(table.expr).sample.columns)
-            require(not needs_all or self._input_bytes([table.expr]) <= SMALL_CSV_BYTES, _HANDOVER)
+            require(not needs_all or self._input_bytes([table.expr]) <= _SMALL_CSV_BYTES, _HANDOVER)
 
     def check_write(self, write: WritePlan, translate: Translator) -> None:
         """The engine takes up to a fifth longer than tasks to convert CSV, unless it skips most columns."""
         source = write.table.source
-        if self._nbytes_min and isinstance(source, CsvFiles) and tasks_parse_faster(translate):
+        is_close = isinstance(source, CsvFiles) and not pandas_quirks.PARSES_CSV_SLOWLY
+        if self._nbytes_min and is_close and translate.inspector.can_run_tasks():
             is_narrow = 2 * len(write.target.schema) < len(source.schema)
-            require(is_narrow or self._input_bytes([write.expr]) <= SMALL_CSV_BYTES, _CONVERTS_CSV)
+            require(is_narrow or self._input_bytes([write.expr]) <= _SMALL_CSV_BYTES, _CONVERTS_CSV)
 
     def check_scans(self, fragments: Iterable[Fragment], translate: Translator) -> None:
         """Declines plans that scan one table many times: each query scans it again, while Dask's tasks share one

@@ -177,9 +177,7 @@ def are_independent_writes(requests: Iterable[PlanRequest]) -> bool:
 
 def _empty_plan(request: PlanRequest) -> Plan:
     changes = request.upstream_changes
-    translator = Translator(request.roots, request.is_optimized, changes, request.inspector, request.findings)
-    translator.estimates_speed = request.costs.is_enabled
-    return Plan(request, translator)
+    return Plan(request, Translator(request.roots, request.is_optimized, changes, request.inspector, request.findings))
 
 
 def _optimize(request: PlanRequest) -> PlanRequest:

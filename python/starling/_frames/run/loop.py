@@ -103,19 +103,13 @@ def _record_failure(plan: Plan, kind: FailureKind) -> bool:
 
 
 def _switch_csv_reader(ctes: CteBuilder, names: set[str], error: StarlingError) -> bool:
-    """True if new statements will read in another way than the failed ones."""
+    """True if the failed statements have used the engine's reader, which new ones will not."""
     if used := [shortcut for shortcut in ctes.shortcuts.values() if shortcut.table in names]:
         logger.info("Python's tasks read the files, since the engine has refused them: %s", error)
         for shortcut in used:
             shortcut.on_failure()
         ctes.uses_shortcuts = False
-        return True
-    # Workers that run only queries may lack Dask or pandas.
-    has_unused = bool(ctes.shortcuts) and ctes.uses_shortcuts and not ctes.prefers_shortcuts
-    if has_unused and classify(error).kind is FailureKind.MODULE_MISSING:
-        ctes.prefers_shortcuts = True
-        return True
-    return False
+    return bool(used)
 
 
 def _raise_read_error(client: Client, plan: Plan, failure: ClassifiedFailure) -> None:

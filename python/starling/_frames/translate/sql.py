@@ -68,8 +68,6 @@ class Shortcut(NamedTuple):
 
     cte: Cte
     missing_columns: set[str]
-    columns_max: int
-    """For more columns it is not faster."""
     table: str
     on_failure: Callable[[], None]
 
@@ -141,8 +139,6 @@ class CteBuilder:
         self.shortcuts: dict[str, Shortcut] = {}
         """By the name of the CTE. One is used if it has all columns that the statements need."""
         self.uses_shortcuts = True
-        self.prefers_shortcuts = False
-        """True to ignore their `columns_max`."""
 
     def new_name(self, kind: str) -> str:
         return f"{kind}{next(self._numbers)}"
@@ -173,19 +169,17 @@ class CteBuilder:
         return all(_number_of(name) < _number_of(extension.name) for name in steps if name.startswith("step"))
 
     def add_shortcut(
-        self, name: str | None, values: Mapping[str, str], table: str, columns_max: int, on_failure: Callable[[], None]
+        self, name: str | None, values: Mapping[str, str], table: str, on_failure: Callable[[], None]
     ) -> None:
         """`values` has an expression over the table for some columns of the named CTE."""
         cte = next(item for item in reversed(self._ctes) if item.name == name and isinstance(item, Cte))
         faster = Cte(cte.name, list(values), [(list(values.values()), f"FROM {table}")], is_costly=True)
-        self.shortcuts[cte.name] = Shortcut(faster, set(cte.columns) - set(values), columns_max, table, on_failure)
+        self.shortcuts[cte.name] = Shortcut(faster, set(cte.columns) - set(values), table, on_failure)
 
     def _fastest(self, cte: Cte, readers: Iterable[Statement]) -> Cte:
         if not (self.uses_shortcuts and (shortcut := self.shortcuts.get(cte.name))):
             return cte
-        used = names_in(readers).intersection(cte.columns)
-        is_faster = self.prefers_shortcuts or len(used) <= shortcut.columns_max
-        return shortcut.cte if is_faster and used.isdisjoint(shortcut.missing_columns) else cte
+        return shortcut.cte if names_in(readers).isdisjoint(shortcut.missing_columns) else cte
 
     def statements(
         self, selects: Sequence[str], materialized: Collection[str] = ()

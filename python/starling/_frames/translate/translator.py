@@ -142,8 +142,6 @@ class Translator:
         """The frames from :meth:`number_rows` whose labels do not restart, by their relations."""
         self.lacks_layout = False
         """True if an operation stays in Python because the engine cannot reproduce its order or partitioning."""
-        self.estimates_speed = False
-        """True if the cost model is on, so that rules may choose by the size of their inputs."""
 
     def __call__(self, expr: Any) -> Frame:
         if not is_expr(expr):

@@ -105,7 +105,6 @@ def write_target(translate: Translator, expr: Expr) -> WriteTarget:
 
 def plan_write(translate: Translator, expr: Expr) -> WritePlan:
     """Declines unless the engine can write the same files as the tasks of this `ToParquet`."""
-    translate.ctes.prefers_shortcuts = True
     target, frame, meta = write_target(translate, expr), translate(expr.frame), expr.frame._meta
     origin = next(item for item in walk([expr]) if item._name == frame.origin)
     require(not origin.dependencies(), "to_parquet of rows from several files")

@@ -1,5 +1,5 @@
-"""Lets the engine read plain, local CSV itself. That needs no Python, but gives no blocks. From pandas 3.1 on, it is
-faster than tasks only for a single column, about as fast for two, and saves their imports on the workers.
+"""Lets the engine read plain, local CSV itself. That needs no Python, and takes half to all of the time of tasks,
+but gives no blocks.
 
 The engine uses the types that Dask inferred, and fails wherever pandas might read another value. Tasks then take over.
 """
@@ -10,7 +10,6 @@ import contextlib
 import csv
 import functools
 import itertools
-import math
 import os
 import re
 import weakref
@@ -27,7 +26,6 @@ from starling._dask_compat.frames import CsvRead, csv_na_strings
 from starling._frames.checks import pandas_quirks
 from starling._frames.decline import Decline, require
 from starling._frames.dtypes import BOOL, FLOAT64, INT64, Kind, arrow_type, is_numpy
-from starling._frames.tasks.csv_tasks import csv_bytes
 from starling._frames.tasks.file_inspection import split_files
 from starling._frames.translate import operators
 from starling._frames.translate.column import Column
@@ -40,10 +38,6 @@ _OPTIONS: Final = {
     *("header", "sep", "delimiter", "dtype", "usecols", "parse_dates"),
     *("na_values", "keep_default_na", "encoding", "engine", "low_memory"),
 }
-SMALL_CSV_BYTES: Final = 64 * 2**20
-"""Either reader parses this in less time than a new worker process takes to import dask.dataframe."""
-_TINY_BYTES: Final = 2**20
-"""Parsing this costs about as much as a task does in itself."""
 _SAMPLE_ROWS: Final = 20
 _ISO_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d([ T]\d\d:\d\d:\d\d(\.\d+)?)?")
 _LITERALS: Final = ("true", "TRUE", "false", "FALSE", "Inf", "INF", "infinity", "Infinity", "INFINITY")
@@ -71,21 +65,7 @@ def add_shortcut(translate: Translator, read: CsvRead, frame: Frame, labels: Seq
         schema, table = pa.schema([(f"field{i}", it) for i, it in enumerate(types)]), translate.ctes.new_name("table")
         source = CsvFiles(paths, schema, delimiter, nulls)
         translate.tables[table] = FileTable(source, paths, len(paths) == len(read.blocks))
-        columns_max, on_failure = _columns_max(translate, read), functools.partial(_refused.add, read.function)
-        translate.ctes.add_shortcut(frame.relation, values, table, columns_max or len(names), on_failure)
-
-
-def _columns_max(translate: Translator, read: CsvRead) -> int | None:
-    """Up to this number of needed columns, the engine's reader is better than tasks. None if it always is."""
-    if not tasks_parse_faster(translate):
-        return None
-    nbytes = csv_bytes(read) if translate.estimates_speed else math.inf
-    return None if nbytes <= _TINY_BYTES else 2 if nbytes <= SMALL_CSV_BYTES else 1
-
-
-def tasks_parse_faster(translate: Translator) -> bool:
-    """True if that holds for many columns of large files."""
-    return not pandas_quirks.PARSES_CSV_SLOWLY and translate.inspector.can_run_tasks()
+        translate.ctes.add_shortcut(frame.relation, values, table, functools.partial(_refused.add, read.function))
 
 
 def _require_plain_files(read: CsvRead) -> list[str]:
