@@ -166,6 +166,13 @@ PATCHES: Final[dict[str, Patch]] = {
         "self",
         since=(2025, 4),
     ),
+    "median_partitions": Patch(
+        f"{_FRAMES}._groupby:Median.npartitions.func",
+        "keeps all groups of `median` with `split_every`",
+        _DASK_FAULT,
+        "self",
+        since=(2025, 4),
+    ),
     "sort_divisions": Patch(
         f"{_FRAMES}._shuffle:_calculate_divisions",
         "skips the shuffle of a sort only if its own partitions are in order, and have no missing keys",

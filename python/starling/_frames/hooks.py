@@ -41,6 +41,7 @@ _TASK_HOOKS: Final = (
     ("simplify_sort", "task_faults.simplify_sort"),
     ("resample_divisions", "task_faults.resample_divisions"),
     ("reduction_meta", "task_faults.grouping_meta"),
+    ("median_partitions", "task_faults.median_partitions"),
     ("sort_divisions", "sort_divisions.calculate_divisions"),
 )
 """Patches of Dask's expressions, each with its wrapper in `_frames`, which make tasks agree with the engine."""

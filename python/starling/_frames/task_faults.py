@@ -90,6 +90,14 @@ def lower_grouping(lower: Any, expr: Expr) -> Expr:
     return lower(expr)
 
 
+def median_partitions(by_dask: Any, median: Expr) -> int:
+    """Dask divides the number by `split_every`, even to 0, and even if no shuffle by columns then gives that many. It
+    computes only the first partitions."""
+    count, inputs = by_dask(median), median.frame.npartitions
+    is_right = count == inputs or (count and median.need_to_shuffle and not any(map(is_expr, median.by)))
+    return int(count if is_right or not may_adjust(median, "partitions of a median") else inputs)
+
+
 def simplify_sort(simplify_up: Any, sort: Expr, parent: Expr, dependents: Any) -> Expr:
     simpler = simplify_up(sort, parent, dependents)
     is_top_k = simpler is not None and operation_of(simpler) in TOP_K_ENDS

@@ -67,9 +67,9 @@ def difference_from_pandas(actual: Any, expected: Any, has_column_order: bool, h
         expected = np.nan
     if not has_column_order and expected.ndim == 2 and set(actual) == set(expected):
         expected = expected[list(actual)]
-    if all(isinstance(it, pd.DataFrame) and it.columns.nlevels == 1 for it in (actual, expected)):
-        # Numeric labels that were selected from mixed ones stay objects in pandas, but not in Dask.
-        actual, expected = (it.set_axis(it.columns.infer_objects(), axis=1) for it in (actual, expected))
+    if all(isinstance(it, pd.DataFrame) for it in (actual, expected)):
+        # Labels that were selected from mixed ones stay objects in pandas, but not in Dask.
+        actual, expected = (it.set_axis(_infer_labels(it.columns), axis=1) for it in (actual, expected))
     if TOLERANCES["float64"] == TOLERANCES["float32"]:
         # Dask's mean of `float32` is a double.
         actual, expected = _with_floats(actual, "float32"), _with_floats(expected, "float32")
@@ -80,6 +80,13 @@ def difference_from_pandas(actual: Any, expected: Any, has_column_order: bool, h
         # Integers stay integers if a filter drops the rows with blanks before the engine looks at them.
         actual, expected = _with_floats(actual, "int64"), _with_floats(expected, "int64")
     return difference_in_any_order(actual, expected)
+
+
+def _infer_labels(labels: pd.Index) -> pd.Index:
+    if labels.nlevels == 1:
+        return labels.infer_objects()
+    levels = labels.to_frame(index=False, name=range(labels.nlevels)).infer_objects()
+    return pd.MultiIndex.from_frame(levels, names=labels.names)
 
 
 def _row_difference(actual: pd.DataFrame, expected: pd.DataFrame) -> Difference | None:

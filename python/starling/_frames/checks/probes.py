@@ -462,6 +462,9 @@ WRAPPER_PROBES: Final = {
     "numbered keys": Probe(
         lambda t: t.rename(columns={"k": 1, "n": 0}).groupby([1, 0]).size().index, "0,2 0,3 1,-4 1,7", _GROUPS
     ),
+    "partitions of a median": Probe(
+        lambda t: _one_partition(count=[t.groupby("k").x.median(split_every=3).npartitions]), "i8 | 0:2"
+    ),
     "stable sort": Probe(
         lambda t: t.sort_values("key", na_position="first", **_TASKS).index,
         "13 0 3 6 9 12 15 18 21 2 5 8 11 14 17 20 1 4 7 10 16 19 | ",
