@@ -16,7 +16,9 @@ from pandas.testing import assert_frame_equal
 import starling
 from starling._frames.checks import pandas_quirks, self_checks
 from starling._frames.compute import outcomes
+from starling._frames.plan import planner
 from starling._frames.translate import group_layout, hash_check
+from starling._sql import arrow_exchange
 
 pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 
@@ -264,3 +266,34 @@ def test_tasks_take_over_if_pandas_hashes_differently(tables, monkeypatch):
     monkeypatch.setattr(hash_check, "_checked", set())
     assert tables["sales"].groupby("shop").size(split_out=2).compute().sum() == len(SALES)
     assert outcomes == {"failed": 1}
+
+
+@pytest.mark.parametrize(("keys", "is_shuffled"), [(["shop", "day"], False), (["shop", "day", "tip"], True)], ids=str)
+def test_a_query_starts_before_the_optimizer_has_chosen_the_partitions_of_its_groups(
+    tables, monkeypatch, keys, is_shuffled
+):
+    def record(module, name):
+        function = getattr(module, name)
+        monkeypatch.setattr(module, name, lambda *args: events.append(name) or function(*args))
+
+    lazy = tables["sales"].groupby(keys).cost.sum().reset_index()
+    assert_same_for_both(lazy, lambda it: it.compute())
+    events = []
+    record(planner, "optimize_logical")
+    record(arrow_exchange, "start_query")
+    with mode("on"):
+        assert_same_for_both(lazy, lambda it: it.compute())
+        assert events == ["start_query", "optimize_logical", *["start_query"] * is_shuffled]
+        assert lazy.compute().index.is_unique != is_shuffled
+
+
+@pytest.mark.parametrize("split_every", [2, 5])
+@pytest.mark.parametrize("is_shuffled", [True, False])
+def test_a_median_with_split_every_has_all_groups_in_the_order_of_tasks(split_every, is_shuffled):
+    rows = dd.from_pandas(SALES.rename(columns={"shop": "k"}), 3)
+    medians = (rows.shuffle("k") if is_shuffled else rows).groupby("k").cost.median(split_every=split_every)
+    with mode("on"):
+        found = medians.compute()
+    with mode("off"):
+        assert strict_difference(found, medians.compute()) is None
+    assert found.sort_index().tolist() == SALES.groupby("shop").cost.median().tolist()

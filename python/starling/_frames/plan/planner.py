@@ -23,7 +23,13 @@ from starling._frames.expressions import (
 from starling._frames.plan.costs import HEAVY_OPERATIONS, CostModel
 from starling._frames.plan.fragment import Fragment, make_fragment
 from starling._frames.tasks.file_inspection import FileInspector
-from starling._frames.translate.group_layout import SHUFFLES_AGAIN, has_labels_of_partitions, uncertain_shuffles
+from starling._frames.translate.group_layout import (
+    SHUFFLES_AGAIN,
+    has_labels_of_partitions,
+    is_tree_reduction_in,
+    likely_tree_reduction,
+    uncertain_shuffles,
+)
 from starling._frames.translate.python_steps import Evaluation, Findings, Step
 from starling._frames.translate.rules.persisted import persisted_futures
 from starling._frames.translate.rules.python_calls import MAY_CALL_USERS
@@ -102,6 +108,20 @@ class Plan:
             return False
         return all(map(_is_repeatable, walk(table.expr for table in self.python_tables.values())))
 
+    def is_client_query(self) -> bool:
+        """True for one query without side effects, whose result the client can discard."""
+        goes_to_client = [fragment.goes_to_client for fragment in self.fragments.values()]
+        return goes_to_client == [True] and not (self.python_tables or self.python_steps)
+
+    def agrees_with_optimizer(self) -> bool:
+        """Runs Dask's optimizer if the plan has assumed its choice. If that was wrong, the next plan starts from it."""
+        if (groups := self.translator.assumed_tree_reduction) is None:
+            return True
+        optimized = _optimize(self.request)
+        if not (agrees := is_tree_reduction_in(optimized.roots, groups)):
+            self.request = optimized
+        return agrees
+
     def python_sources(self, names: set[str]) -> tuple[dict[str, list[Field]], PlanRequest]:
         """Returns the needed fields of each Python-computed table, given the `names` in use, and a request that
         computes the tables."""
@@ -143,20 +163,30 @@ def make_plan(request: PlanRequest) -> Plan:
 
 
 def make_optimistic_plan(request: PlanRequest) -> Plan:
-    """:func:`make_plan`, which postpones new self-checks if the plan is a query without side effects for the client."""
+    """:func:`make_plan`, which postpones new self-checks, and perhaps Dask's optimizer, for a query of the client."""
     checks: list[str] = []
     try:
         with postponing(checks):
-            plan = make_plan(request)
+            plan = _plan_ahead_of_optimizer(request) or make_plan(request)
     except Exception:
         if not any(map(find_change, checks)):
             raise
         return make_plan(request)
-    fragments = list(plan.fragments.values())
-    if len(fragments) == 1 and fragments[0].goes_to_client and not (plan.python_tables or plan.python_steps):
+    if plan.is_client_query():
         return replace(plan, postponed_checks=checks)
     # Tasks rely on none of these checks.
-    return make_plan(request) if (fragments or plan.write) and any(map(find_change, checks)) else plan
+    return make_plan(request) if (plan.fragments or plan.write) and any(map(find_change, checks)) else plan
+
+
+def _plan_ahead_of_optimizer(request: PlanRequest) -> Plan | None:
+    """A plan for a result whose labels are all that the optimizer would decide, if its choice is predictable."""
+    root, *others = request.roots
+    if others or (groups := likely_tree_reduction(root)) is None or not _shows_optimizer(request):
+        return None
+    plan = _empty_plan(request)
+    plan.translator.assumed_tree_reduction = groups
+    _Planner(plan).run()
+    return plan if root._name in plan.fragments and plan.is_client_query() else None
 
 
 def are_independent_writes(requests: Iterable[PlanRequest]) -> bool:

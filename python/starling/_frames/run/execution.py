@@ -184,6 +184,8 @@ class PlanRun:
     def _run_postponed_checks(self) -> None:
         if any(map(find_change, self._plan.postponed_checks)):
             raise PlanOutdated(ReplanReason.SELF_CHECK)
+        if not self._plan.agrees_with_optimizer():
+            raise PlanOutdated(ReplanReason.SHUFFLED_GROUPS)
 
     def _deliver(self, fragment: Fragment, statement: Statement) -> Expr:
         if fragment.goes_to_client:

@@ -16,8 +16,9 @@ class ReplanReason(enum.Enum):
     DTYPES = "a step or a source has other dtypes than assumed"
     MANY_VALUES = "an operand has too many distinct values for a lookup"
     SELF_CHECK = "a postponed self-check has failed"
+    SHUFFLED_GROUPS = "Dask's optimizer shuffles groups that were assumed to have one partition"
     PARQUET_REFUSED = "the engine has refused a Parquet file"
-    OTHER_CSV_READER = "a reader of CSV has failed, and there is another"
+    OTHER_CSV_READER = "the engine has refused CSV, which tasks can read"
     OLD_WORKERS = "workers of an earlier release cannot write a join"
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 from typing import Final
 
@@ -30,13 +31,8 @@ def group_layout(translate: Translator, expr: Expr, rows: Frame) -> Frame:
     """
     options, groups = options_of(expr), Frame(None, ())
     if operation_of(expr) == "groupby.Median":
-        count = rows.npartitions // (options["split_every"] or 1)
-        require(count, "a median with this split_every")
-        return groups.partitioned(
-            translate.unknown_layout(expr, "shuffled groups") or _median_partition(expr, rows, count),
-            count,
-            Shuffle.GROUPS,
-        )
+        partition = translate.unknown_layout(expr, "shuffled groups") or _median_partition(expr, rows)
+        return groups.partitioned(partition, rows.npartitions, Shuffle.GROUPS)
     count = _split_out(translate, expr, rows.npartitions)
     if options.get("sort"):
         # Dask computes a median by sorting the rows.
@@ -89,14 +85,38 @@ def uncertain_shuffles(expr: Expr) -> list[Expr]:
 def has_labels_of_partitions(expr: Expr) -> bool:
     """True if the labels of an unoptimized frame come from a `merge` or from a `reset_index` of groups, and count the
     rows of several partitions. Dask's optimizer may fuse files, and so choose fewer. This needs no translation."""
-    expr = _origin_of_labels(expr)
-    if operation_of(expr) == "Merge":
-        return not expr.right_index and max(map(partition_bound, (expr.left, expr.right))) > 1
-    if operation_of(expr) != "ResetIndex" or not isinstance(groups := _origin_of_labels(expr.frame), GroupByBase):
+    if operation_of(merge := _origin_of_labels(expr)) == "Merge":
+        return not merge.right_index and max(map(partition_bound, (merge.left, merge.right))) > 1
+    if (groups := _numbered_groups(expr)) is None:
         return False
     split_out, inputs = options_of(groups).get("split_out", 1), partition_bound(groups.frame)
-    count = default_split_out(inputs, groups.by) if split_out is None else inputs if split_out is True else 1
-    return count > 1 and not options_of(groups).get("sort")
+    return (default_split_out(inputs, groups.by) if split_out is None else inputs if split_out is True else 1) > 1
+
+
+def likely_tree_reduction(expr: Expr) -> Expr | None:
+    """The grouping that gives a frame its labels, if it needs no shuffle once Dask has fused the Parquet files."""
+    groups = _numbered_groups(expr)
+    if groups is None or options_of(groups).get("split_out", 1) is not None or any(map(is_expr, groups.by)):
+        return None
+    reads = [item.npartitions for item in walk([groups]) if operation_of(item) == "ReadParquetFSSpec"]
+    inputs = partition_bound(groups.frame)
+    # Dask fuses at most as many files as the square root of their number.
+    fused = math.ceil(inputs / math.ceil(math.sqrt(inputs)))
+    return groups if inputs in reads and default_split_out(fused, groups.by) == 1 else None
+
+
+def is_tree_reduction_in(optimized: list[Expr], groups: Expr) -> bool:
+    """True if the optimizer has left no grouping by these keys a shuffle of its own choice."""
+    found = [it for it in walk(optimized) if type(it) is type(groups) and callable(it.operand("split_out"))]
+    found = [it for it in found if not any(map(is_expr, it.by)) and it.by == groups.by]
+    return bool(found) and all(divisions_of(it.frame) is not None and it.split_out == 1 for it in found)
+
+
+def _numbered_groups(expr: Expr) -> Expr | None:
+    """The grouping without `sort` whose `reset_index` gives a frame its labels."""
+    expr = _origin_of_labels(expr)
+    groups = _origin_of_labels(expr.frame) if operation_of(expr) == "ResetIndex" else None
+    return groups if isinstance(groups, GroupByBase) and not options_of(groups).get("sort") else None
 
 
 def _origin_of_labels(expr: Expr) -> Expr:
@@ -117,7 +137,8 @@ def _split_out(translate: Translator, expr: Expr, inputs: int) -> int:
     """The number of output partitions. It is an upper bound if `inputs` is an upper bound."""
     split_out = expr.operand("split_out")
     if split_out is None:
-        return 1 if translate.is_optimized else int(default_split_out(inputs, expr.by))
+        is_single = translate.is_optimized or expr is translate.assumed_tree_reduction
+        return 1 if is_single else int(default_split_out(inputs, expr.by))
     if callable(split_out):
         require(getattr(split_out, "func", None) is default_split_out, "a function as split_out")
         return int(split_out(inputs))
@@ -135,10 +156,10 @@ def _shuffle_buckets(expr: Expr, rows: Frame, count: int) -> tuple[Value, int]:
     return hash_partition(rows.index, bucket_count), bucket_count
 
 
-def _median_partition(expr: Expr, rows: Frame, count: int) -> Value:
-    if any(map(is_expr, expr.by)) or count != rows.npartitions:
+def _median_partition(expr: Expr, rows: Frame) -> Value:
+    if any(map(is_expr, expr.by)) or expr.operand("split_every") not in (None, 1):
         return unsupported_layout("the partitions of this median")
-    return hash_partition(rows.index[:1], count) if expr.need_to_shuffle else _input_partition(rows)
+    return hash_partition(rows.index[:1], rows.npartitions) if expr.need_to_shuffle else _input_partition(rows)
 
 
 def _input_partition(rows: Frame) -> Value:

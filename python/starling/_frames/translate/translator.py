@@ -115,6 +115,8 @@ class Translator:
         """Collects the changes in Dask or pandas that forced an operation to fall back to Python tasks."""
         self.is_optimized = is_optimized
         """True if the roots have been through Dask's logical optimizer."""
+        self.assumed_tree_reduction: Expr | None = None
+        """A grouping that is translated as if the optimizer had chosen one partition for it."""
         self.ctes = CteBuilder()
         self.python_steps = PythonSteps(self.ctes, findings)
         self.repetition = RepetitionLimit()
