@@ -54,6 +54,12 @@ def unfused_task(key: Any, function: Any, *args: Any) -> Task:
     return _ItemTask(key, function, *args)
 
 
+def restore_exchanges(graph: dict[Any, Any]) -> dict[Any, Any]:
+    """Marks the tasks of exchanges as unfused again, after Dask has rebuilt them as ordinary ones."""
+    rebuilt = {key: node for key, node in graph.items() if bundle_of(node) or writes_of(node)}
+    return graph | {key: _UnfusedTask(node.key, node.func, *node.args) for key, node in rebuilt.items()}
+
+
 def collect_cuts(*writes: Sequence[Any]) -> tuple[Sequence[Any], ...]:
     """Collects the shuffle writes of an exchange. Pickled graphs refer to this name, so it cannot change."""
     return writes

@@ -1,4 +1,7 @@
-"""The registry of all monkey patches that Starling applies to other packages and to the interpreter."""
+"""The registry of all monkey patches that Starling applies to other packages and to the interpreter.
+
+The comment above each group says why a pass over the graph cannot do its job.
+"""
 
 from __future__ import annotations
 
@@ -73,23 +76,17 @@ def _shared_meta(cls: str) -> Patch:
 
 
 PATCHES: Final[dict[str, Patch]] = {
-    # Dask's choice of a scheduler.
+    # Dask's choice of a scheduler decides whether a graph reaches the client at all.
     "named_schedulers": Patch(
         "dask.base:named_schedulers", "adds the scheduler `starling`", "`scheduler='starling'` is unknown to Dask"
     ),
-    "async_check": Patch(
-        "dask.base:_ensure_not_async",
-        "lets coroutines in `client.sync` compute collections",
-        "`compute` fails inside of `client.sync`, as in the searches of dask-ml",
-        "client",
-        since=(2025, 3),
-    ),
-    "async_choice": Patch(
+    "get_scheduler": Patch(
         "dask.base:get_scheduler",
-        "lets coroutines in `client.sync` compute collections",
-        "`compute` fails inside of `client.sync`, as in the searches of dask-ml",
-        "",
-        before=(2025, 3),
+        "finds out whether data frames are computed on a cluster, and lets coroutines in `client.sync` compute",
+        f"{_NO_ENGINE}, and fails inside of `client.sync`, as in the searches of dask-ml",
+        "get, scheduler, collections",
+        caller="dask.base:compute",
+        in_place=True,
     ),
     "delayed_futures": Patch(
         "dask.delayed:unpack_collections",
@@ -107,14 +104,8 @@ PATCHES: Final[dict[str, Patch]] = {
         before=(2026, 1),
         in_place=True,
     ),
-    # The SQL engine gets the expressions of data frames before Dask optimizes them.
-    "get_scheduler": Patch(
-        "dask.base:get_scheduler",
-        "finds out whether data frames are computed on a cluster",
-        _NO_ENGINE,
-        "get, scheduler, collections",
-        caller="dask.base:compute",
-    ),
+    # The SQL engine needs the expressions of data frames. Dask lowers them before it calls a scheduler, and lowering
+    # a sort runs tasks.
     "optimize": Patch(
         "dask._expr:FinalizeCompute.optimize",
         "gives the SQL engine the expressions of `compute`",
@@ -129,7 +120,8 @@ PATCHES: Final[dict[str, Patch]] = {
         "`persist` runs data frames as Python tasks, and not on the SQL engine",
         "self",
     ),
-    # Python tasks agree with the SQL engine.
+    # Python tasks agree with the SQL engine. Dask has made these choices before a pass runs, and programs can see
+    # their effect in `divisions` and `meta`.
     "lower_reduction": Patch(
         f"{_FRAMES}._reductions:ApplyConcatApply._lower",
         "orders groups, and treats missing keys, as pandas does",
@@ -188,18 +180,17 @@ PATCHES: Final[dict[str, Patch]] = {
         "left, right, how, on, left_on, right_on, left_index, right_index",
         in_place=True,
     ),
+    "quantile_seed": Patch(
+        f"{_FRAMES}._quantiles:RepartitionQuantiles._defaults",
+        "seeds the sample of a sort independently of the name of its input",
+        "the divisions after a sort may depend on whether the SQL engine has computed its input",
+    ),
+    # These shorten the construction and optimization of expressions, which precede any graph.
     "tokenize_parquet": Patch(
         f"{_FRAMES}.io.parquet:ReadParquet.__dask_tokenize__",
         "names a read of Parquet files without inspecting and hashing unchanged ones again",
         "`read_parquet` and Dask's optimizer are slower",
         "self",
-        since=(2025, 4),
-    ),
-    "read_task": Patch(
-        f"{_FRAMES}.io.io:FromMap._filtered_task",
-        "converts only the columns of CSV that a computation needs",
-        "tasks that read CSV are slower",
-        "self, name, index",
         since=(2025, 4),
     ),
     "merge_meta": Patch(
@@ -212,10 +203,14 @@ PATCHES: Final[dict[str, Patch]] = {
     "blockwise_meta": _shared_meta("_expr:Blockwise"),
     "assign_meta": _shared_meta("_expr:Assign"),
     "reduction_meta": _shared_meta("_reductions:ApplyConcatApply"),
-    "quantile_seed": Patch(
-        f"{_FRAMES}._quantiles:RepartitionQuantiles._defaults",
-        "seeds the sample of a sort independently of the name of its input",
-        "the divisions after a sort may depend on whether the SQL engine has computed its input",
+    # Tasks of data frames. Dask fuses those of an expression with others, and builds a task for each piece of a
+    # shuffle.
+    "read_task": Patch(
+        f"{_FRAMES}.io.io:FromMap._filtered_task",
+        "converts only the columns of CSV that a computation needs",
+        "tasks that read CSV are slower",
+        "self, name, index",
+        since=(2025, 4),
     ),
     "shuffle_layer": Patch(
         f"{_FRAMES}._shuffle:TaskShuffle._layer",
@@ -238,7 +233,8 @@ PATCHES: Final[dict[str, Patch]] = {
     "parquet_barrier": Patch(
         f"{_FRAMES}.io.parquet:ToParquetBarrier._layer", "removes the files of earlier attempts", _STALE_FILES, "self"
     ),
-    # The methods `p2p` and `disk` mean `tasks`.
+    # The methods `p2p` and `disk` mean `tasks`. `p2p` imports Dask's own scheduler while a graph is built, and the
+    # tasks of `disk` no longer say what they shuffle.
     "lower_shuffle": Patch(
         f"{_FRAMES}._shuffle:Shuffle._lower",
         "replaces the methods `p2p` and `disk`",
@@ -258,7 +254,7 @@ PATCHES: Final[dict[str, Patch]] = {
         caller="dask.bag.core:Bag.groupby",
         is_essential=True,
     ),
-    # Arrays and bags use exchanges.
+    # Arrays and bags use exchanges. A pass would come after Dask has built a task for each piece, in several stages.
     "rechunk": Patch(
         "dask.array.rechunk:rechunk",
         "replaces the method `p2p`, and plans a single stage",
@@ -292,18 +288,19 @@ PATCHES: Final[dict[str, Patch]] = {
         "b, grouper, hash, max_branch",
         caller="dask.bag.core:Bag.groupby",
     ),
-    "bag_lazify": Patch(
-        "dask.bag.core:lazify",
-        "keeps the tasks of exchanges as they are",
-        "a grouped bag that is optimized twice passes through a single task",
-        "dsk",
-    ),
-    # Requests for cores and devices survive fusion.
+    # Dask's optimizers drop annotations before a scheduler sees them. Its settings `array_optimize` and `bag_optimize`
+    # are no alternative: they belong to the user, and cluster managers send the configuration as JSON.
     "optimize_array": Patch(
         "dask.array.optimization:optimize", _KEEPS_REQUESTS, _LOST_REQUESTS, "dsk, keys", in_place=True
     ),
-    "optimize_bag": Patch("dask.bag.core:optimize", _KEEPS_REQUESTS, _LOST_REQUESTS, "dsk, keys", in_place=True),
-    # Files are written under cluster-wide locks.
+    "optimize_bag": Patch(
+        "dask.bag.core:optimize",
+        f"{_KEEPS_REQUESTS}, and the tasks of exchanges",
+        f"{_LOST_REQUESTS}, and a grouped bag that is optimized twice passes through a single task",
+        "dsk, keys",
+        in_place=True,
+    ),
+    # Files are written under cluster-wide locks. A writer chooses its lock, and opens its file, before it has a graph.
     "dask_lock": Patch(
         "dask.utils:get_scheduler_lock",
         "gives `store` and `to_hdf` a cluster-wide lock",
@@ -396,7 +393,8 @@ PATCHES: Final[dict[str, Patch]] = {
         "dataset, ..., compute",
         before=(2025, 9, 1),
     ),
-    # A resumed job repeats its writes.
+    # A resumed job repeats its writes. A writer deletes or resizes its target before it has a graph, and only the task
+    # knows the files of a partitioned write.
     "array_to_zarr": Patch(
         "dask.array.core:to_zarr",
         _REPEATS_WRITE,
@@ -444,7 +442,7 @@ PATCHES: Final[dict[str, Patch]] = {
         "df, name, uri, ..., schema, if_exists, compute, engine_kwargs",
         in_place=True,
     ),
-    # Changes that are not wrappers of Dask's or xarray's functions.
+    # These concern no graph, and are not wrappers of Dask's or xarray's functions.
     "settings": Patch(
         "dask.config:config",
         "sets the scheduler, the methods of shuffles and rechunks, and the hidden frames",
@@ -462,12 +460,13 @@ PATCHES: Final[dict[str, Patch]] = {
         applied_by="property_locks",
     ),
     "source_recorder": Patch("sys:meta_path", "records the user's modules as they are imported", applied_by="_code"),
-    "observer": Patch("builtins:open", "reports the files that a job with a journal touches", applied_by="_resume"),
+    "observer": Patch(
+        "builtins:open",
+        "reports the files that a job with a journal touches, also through libraries such as Zarr",
+        applied_by="_resume",
+    ),
     "dask_array_rechunk": Patch(
         "sys:meta_path", "replaces the method `p2p` in the package dask-array", applied_by="_shuffle"
-    ),
-    "zarr_setters": Patch(
-        "sys:meta_path", "notes the tasks of resumable jobs that write to Zarr arrays themselves", applied_by="_resume"
     ),
     "import_finder": Patch("sys:meta_path", "applies patches when a package is imported", applied_by="import_hooks"),
     "stand_in": Patch(

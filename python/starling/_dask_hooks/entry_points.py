@@ -9,26 +9,22 @@ import uuid
 from collections.abc import Callable
 from typing import Any, Final
 
+from starling._core import event_loop
 from starling._core.client_base import ClientBase
 from starling._dask_compat import patching
 from starling._dask_hooks.scheduler import _Scheduler, client_of
 from starling.future import Future
 
 
-def _allow_on_loop(original: Callable[..., Any], client: Any, *args: Any, **kwargs: Any) -> Any:
+def _choose_on_loop(get_scheduler: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     """Allows `compute` inside `client.sync`, which dask-ml's searches rely on. Dask forbids it because its own client
     would deadlock, but Starling's does not need the event loop."""
-    return _Scheduler(client) if _is_on_loop(client) else original(client, *args, **kwargs)
-
-
-def _choose_on_loop(get_scheduler: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    """Like :func:`_allow_on_loop`, for Dask before 2025.3, which would call a method that returns a coroutine."""
-    schedule = get_scheduler(*args, **kwargs)
-    return _Scheduler(schedule.__self__) if _is_on_loop(getattr(schedule, "__self__", None)) else schedule
-
-
-def _is_on_loop(client: Any) -> bool:
-    return isinstance(client, ClientBase) and client.asynchronous and not client._is_async
+    if event_loop.this_thread.runs_loop:
+        with event_loop.blocking():
+            client = getattr(get_scheduler(*args, **kwargs), "__self__", None)
+        if isinstance(client, ClientBase) and client.asynchronous and not client._is_async:
+            return _Scheduler(client)
+    return get_scheduler(*args, **kwargs)
 
 
 def _keep_future(unpack: Callable[..., Any], expr: Any, *args: Any, **kwargs: Any) -> Any:
@@ -57,8 +53,7 @@ def _persist_on_cluster(
 
 
 WRAPPERS: Final[dict[str, patching.Wrapper]] = {
-    "async_check": _allow_on_loop,
-    "async_choice": _choose_on_loop,
+    "get_scheduler": _choose_on_loop,
     "delayed_futures": _keep_future,
     "persist": _persist_on_cluster,
 }

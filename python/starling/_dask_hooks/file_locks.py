@@ -13,7 +13,6 @@ from typing import Any, Final
 from starling._core import task_context
 from starling._dask_compat import patching
 from starling._dask_compat.patches import PATCHES
-from starling._dask_compat.patching import bind_call
 from starling._dask_hooks.scheduler import computes_on_cluster
 from starling.lock import _FileLock
 
@@ -29,20 +28,22 @@ def _choose_dask_lock(
 
 
 def _store_with_lock(store: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    call = bind_call(store, args, kwargs)
+    call = patching.bind_call(store, args, kwargs)
     if call.arguments["lock"] is True and computes_on_cluster(kwargs.get("scheduler")):
         call.arguments["lock"] = _FileLock()
     return store(*call.args, **call.kwargs)
 
 
 def _guard_store(store: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    if bind_call(store, args, kwargs).arguments["lock"] is True and computes_on_cluster(kwargs.get("scheduler")):
+    if patching.bind_call(store, args, kwargs).arguments["lock"] is True and computes_on_cluster(
+        kwargs.get("scheduler")
+    ):
         patching.refuse_without(PATCHES["store_guard"].guards, "`store` cannot lock its target", _LOCK_ADVICE)
     return store(*args, **kwargs)
 
 
 def _guard_hdf(to_hdf: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    arguments = bind_call(to_hdf, args, kwargs).arguments
+    arguments = patching.bind_call(to_hdf, args, kwargs).arguments
     if arguments["lock"] in (None, True) and computes_on_cluster(arguments["scheduler"]):
         patching.refuse_without(PATCHES["hdf_guard"].guards, "`to_hdf` cannot lock its file", _LOCK_ADVICE)
     return to_hdf(*args, **kwargs)
@@ -99,7 +100,7 @@ def _compute_scipy_dataset(to_netcdf: Callable[..., Any], /, *args: Any, **kwarg
     try:
         return to_netcdf(*args, **kwargs)
     except NotImplementedError as error:
-        call = bind_call(to_netcdf, args, kwargs)
+        call = patching.bind_call(to_netcdf, args, kwargs)
         if not ("scipy backend" in str(error) and call.arguments["compute"] and computes_on_cluster()):
             raise
     call.arguments["dataset"] = call.arguments["dataset"].compute()

@@ -14,7 +14,7 @@ from starling._resume import saving
 from starling._resume.journal import records, save_requests
 from starling._resume.journal.records import Kind
 from starling._resume.journal.save_requests import Priority
-from starling._resume.observing import hooks, libraries, observer, stamps, zarr_writes
+from starling._resume.observing import hooks, libraries, observer, stamps
 from starling._resume.observing.accesses import Accesses
 from starling._resume.observing.observer import Unobserved
 
@@ -42,7 +42,7 @@ class Recording:
         if self._request.pickled_files:
             self._prepare_files()
         task_context.client_threads.discard(self._thread)
-        zarr_writes.writing_threads.discard(self._thread)
+        libraries.zarr_writing_threads.discard(self._thread)
         observer.running[self._thread] = self
         self._started = time.perf_counter()
 
@@ -107,8 +107,8 @@ class Recording:
     def _find_obstacle(self) -> str | None:
         if self._thread in task_context.client_threads:
             return "a task uses a client, a queue, a variable or an event"
-        if self._thread in zarr_writes.writing_threads and not self._files.outputs:
-            return zarr_writes.REASON
+        if self._thread in libraries.zarr_writing_threads and not self._files.outputs:
+            return "a task writes to a remote Zarr array itself, which cannot be verified: to_zarr and store can be"
         if observer.open_outputs or (self._accesses is not None and self._accesses.has_changes):
             with Unobserved():
                 if path := observer.find_open_output(self._accesses.written if self._accesses else ()):
@@ -146,4 +146,3 @@ def _note_native_packages() -> None:
 if not hooks.is_active:
     hooks.note_earlier_imports()
     hooks.install()
-zarr_writes.observe()

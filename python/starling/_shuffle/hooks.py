@@ -150,11 +150,11 @@ def _group_bag_in_one_stage(by_dask: Callable[..., Any], /, *args: Any, **kwargs
     return bags.group_like_tasks(*patching.bind_call(by_dask, args, kwargs).args[:4])
 
 
-def _keep_exchanges(lazify: Callable[..., Any], graph: Any) -> Any:
+def _keep_exchanges(optimize: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     """Dask rebuilds each task as an ordinary one, which a second optimization would fuse."""
-    from starling._dask_compat.exchange import bundle_of, writes_of
+    from starling._dask_compat.exchange import restore_exchanges
 
-    return lazify(graph) | {key: node for key, node in graph.items() if bundle_of(node) or writes_of(node)}
+    return restore_exchanges(graph) if type(graph := optimize(*args, **kwargs)) is dict else graph
 
 
 _WRAPPERS: Final[dict[str, patching.Wrapper]] = {
@@ -167,6 +167,6 @@ _WRAPPERS: Final[dict[str, patching.Wrapper]] = {
     "xarray_variable_groups": _iterate_groups,
     "bag_groupby": _group_bag_without_disk,
     "bag_groupby_tasks": _group_bag_in_one_stage,
-    "bag_lazify": _keep_exchanges,
+    "optimize_bag": _keep_exchanges,
 }
 """The wrapper of each patch of arrays, bags and xarray."""

@@ -35,8 +35,6 @@ from starling._dask_compat.patches import PATCHES
 pytestmark = pytest.mark.full_program
 
 WRAPPED = [key for key, patch in PATCHES.items() if patch.parameters is not None and patching.is_needed(key)]
-NEEDS_CLIENT = {"async_check"}
-"""Dask calls these only with a client as its argument."""
 ROWS = pd.DataFrame({"key": np.random.default_rng(0).random(2000), "n": np.arange(2000) % 7})
 
 
@@ -47,7 +45,7 @@ def observed(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     return dict(json.loads(subprocess.check_output([sys.executable, __file__], env=environment, **options)))
 
 
-@pytest.mark.parametrize("key", [key for key in WRAPPED if key not in NEEDS_CLIENT])
+@pytest.mark.parametrize("key", WRAPPED)
 def test_a_wrapper_only_calls_its_target(observed: dict[str, Any], key: str) -> None:
     assert key in observed["only_calls"], "no program in `call_all_targets` reaches this patch"
     assert observed["only_calls"][key]

@@ -10,6 +10,7 @@ import functools
 import glob
 import os
 import sys
+import threading
 import types
 from collections.abc import Callable, Iterator
 from importlib.machinery import EXTENSION_SUFFIXES
@@ -94,11 +95,18 @@ _WITHOUT_UNSEEN_FILES: Final = frozenset(
 )
 """The packages with native code that open no files of the user, or whose files have a rule in `dask_io`."""
 
+_LOCAL_ZARR_STORES: Final = ("LocalStore", "DirectoryStore")
+_ZARR_SELECTIONS: Final = ("basic", "orthogonal", "coordinate", "mask", "block")
+
+zarr_writing_threads: Final[set[int]] = set()
+"""The threads that have written to a Zarr array whose files cannot be observed, since their task began."""
+
 
 def install() -> None:
     for name in _FUNCTIONS:
         import_hooks.after_import(name, _wrap_module)
     import_hooks.after_import("xarray.backends.file_manager", _wrap_file_cache)
+    import_hooks.after_import("zarr", _wrap_zarr_setters)
 
 
 def find_unobserved_packages(module_names: set[str]) -> Iterator[str]:
@@ -221,3 +229,20 @@ def _wrap_file_cache(module: types.ModuleType) -> None:
         return acquire(self, *args, **kwargs)
 
     manager._acquire_with_cache_info = acquire_observed
+
+
+@functools.cache
+def _wrap_zarr_setters(zarr: types.ModuleType) -> None:
+    for name in (f"set_{kind}_selection" for kind in _ZARR_SELECTIONS):
+        if hasattr(array := getattr(zarr, "Array", None), name):
+            setattr(array, name, _observed_setter(getattr(array, name)))
+
+
+def _observed_setter(setter: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(setter)
+    def set_selection(array: Any, *args: Any, **kwargs: Any) -> Any:
+        if type(array.store).__name__ not in _LOCAL_ZARR_STORES:
+            zarr_writing_threads.add(threading.get_ident())
+        return setter(array, *args, **kwargs)
+
+    return set_selection
