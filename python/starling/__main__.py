@@ -6,6 +6,7 @@ import os
 import runpy
 import sys
 import types
+from pathlib import Path
 from typing import Final
 
 from starling._distributed import as_distributed
@@ -72,8 +73,7 @@ def _run_program() -> None:
 
 def _read_script(script: str) -> bytes:
     try:
-        with open(script, "rb") as file:
-            return file.read()
+        return Path(script).read_bytes()
     except OSError as error:
         advice = "give a Python file; the cluster's commands are those of the program `starling`"
         print(f"python -m starling: cannot read {script!r}: {error.strerror}: {advice}", file=sys.stderr)

@@ -20,6 +20,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Final
 
 IS_PORTABLE: Final = sys.platform != "linux" or os.environ.get("STARLING_PORTABLE", "") not in ("", "0")
@@ -62,8 +63,7 @@ def read_kernel_file(path: str) -> str:
     """Reads a file in `/proc` or `/sys`. In portable mode, raises `FileNotFoundError`."""
     if IS_PORTABLE:
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
-    with open(path) as file:
-        return file.read()
+    return Path(path).read_text()
 
 
 def cpu_count() -> int:
@@ -178,8 +178,7 @@ def stream_pair() -> tuple[socket.socket, socket.socket]:
     for end in pair:
         # The program may have set a default timeout for sockets.
         end.setblocking(True)
-    if IS_PORTABLE:
-        for end in pair:
+        if IS_PORTABLE:
             end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SOCKET_BUFFER_BYTES)
             end.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _SOCKET_BUFFER_BYTES)
     return pair

@@ -7,11 +7,12 @@ processes are still pickled under that name.
 
 from __future__ import annotations
 
-import functools
 import importlib
 import sys
 import types
 from typing import Final
+
+from starling._core.lazy_exports import lazy_exports
 
 _MOVED: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
     "_asking": ("_core.rpc", ()),
@@ -103,18 +104,12 @@ _MOVED_ON_USE: Final = {
 of their members that are sent."""
 
 
-def _load_member(name: str, members: tuple[str, ...], member: str) -> object:
-    if member not in members:
-        raise AttributeError(member)
-    return getattr(importlib.import_module(f"starling.{name}"), member)
-
-
 def install() -> None:
     """Registers the old names in `sys.modules`. This imports no module that the package does not need."""
     for pickled_name, (name, members) in _MOVED.items():
         module = sys.modules[f"starling.{pickled_name}"] = importlib.import_module(f"starling.{name}")
         for member in members:
             getattr(module, member).__module__ = f"starling.{pickled_name}"
-    for pickled_name, row in _MOVED_ON_USE.items():
+    for pickled_name, (name, members) in _MOVED_ON_USE.items():
         module = sys.modules[f"starling.{pickled_name}"] = types.ModuleType(f"starling.{pickled_name}")
-        vars(module)["__getattr__"] = functools.partial(_load_member, *row)
+        vars(module)["__getattr__"] = lazy_exports(module.__name__, f"starling.{name}", *members)

@@ -8,7 +8,7 @@ import functools
 import os
 import uuid
 import warnings
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from types import TracebackType
 from typing import Any, ClassVar, Final, cast
 
@@ -279,8 +279,7 @@ class Client(
             warnings.warn("allow_global=False has no effect: outside of as_current, the default is used", stacklevel=2)
         return client or default_client()
 
-    @contextlib.contextmanager
-    def as_current(self) -> Iterator[None]:
+    def as_current(self) -> contextlib.AbstractContextManager[None]:
         """A context manager that makes this the current client of the thread or asyncio task, for :meth:`current`,
         :func:`get_client` and Dask computations. As in Dask, other threads meanwhile use the default client.
 
@@ -290,8 +289,7 @@ class Client(
         ...     get_client() is client
         True
         """
-        with open_clients.as_current(self):
-            yield
+        return open_clients.as_current(self)
 
     def sql(
         self,

@@ -25,7 +25,7 @@ from starling._adaptive import Adaptive as Adaptive
 from starling._clusters.deploy.companion import Companion
 from starling._clusters.deploy.scaler import UNBOUNDED, JobScaler, Policy
 from starling._core import event_loop, open_clients, thread_context
-from starling._core.addresses import ensure_ip
+from starling._core.addresses import ip_to_listen_on
 from starling._core.durations import deadline, seconds
 from starling._core.event_loop import awaitable
 from starling._core.sizes import parse_bytes as parse_bytes
@@ -60,7 +60,7 @@ class Job(NamedTuple):
         return self.address
 
 
-class Cluster:
+class Cluster(event_loop.LoopOwner):
     """The base class of cluster managers: a local scheduler, and jobs that run workers. The cluster shuts down on
     :meth:`close`, or when the program exits.
 
@@ -446,33 +446,6 @@ class Cluster:
         """The event loop of this cluster's coroutines."""
         return event_loop.shared_loop()
 
-    def sync(
-        self,
-        func: Callable[..., Any],
-        *args: Any,
-        asynchronous: bool | None = None,
-        callback_timeout: float | str | None = None,
-        **kwargs: Any,
-    ) -> Any:
-        """Runs a coroutine function on :attr:`loop`.
-
-        Parameters
-        ----------
-        func, *args, asynchronous, callback_timeout, **kwargs
-            As for :meth:`Client.sync`.
-
-        Examples
-        --------
-        >>> import asyncio
-        >>> cluster.sync(asyncio.sleep, 0, "done")
-        'done'
-        """
-        call = functools.partial(func, *args, **kwargs)
-        limited = functools.partial(event_loop.call_within, call, seconds(callback_timeout))
-        if self.asynchronous if asynchronous is None else asynchronous:
-            return call() if callback_timeout is None else limited()
-        return event_loop.run_on(self.loop, limited)
-
     def get_client(self) -> Client:
         """A client of this cluster."""
         return open_clients.client_class(self, asynchronous=self._is_async)
@@ -560,7 +533,8 @@ def _listen_options(host: str | None, interface: str | None, port: int, dashboar
         host, port = with_port[1], int(with_port[2])
     if not 0 <= port < 2**16:
         raise ValueError(f"the scheduler's port is {port}: give one up to 65535, or 0 for any")
-    options = [f"--port={port}", f"--interface={interface}" if interface else f"--host={_ip_of(host)}"]
+    host = host.strip("[]") or "0.0.0.0"
+    options = [f"--port={port}", f"--interface={interface}" if interface else f"--host={ip_to_listen_on(host)}"]
     if dashboard is None or dashboard is False:
         return options
     return [*options, f"--dashboard-address={_dashboard_address(str(dashboard))}"]
@@ -577,10 +551,3 @@ def _dashboard_address(address: str) -> str:
     except (OSError, UnicodeError):
         warnings.warn(f"the host {named[1]} is unknown: the dashboard listens where the scheduler does", stacklevel=2)
         return port
-
-
-def _ip_of(host: str) -> str:
-    try:
-        return ensure_ip(host.strip("[]") or "0.0.0.0")
-    except (OSError, UnicodeError) as error:
-        raise ValueError(f"host is {host!r}: give a name or an IP address of this machine ({error})") from None

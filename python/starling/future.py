@@ -171,15 +171,9 @@ class Future:
         return get_value(time_left())
 
     async def _when_done_async(self, get_value: Callable[[float | None], Any], timeout: float | str | None) -> Any:
-        import asyncio
-
         time_left = deadline(timeout)
-        try:
-            await asyncio.wait_for(wait_for_callback(self._task.when_done), time_left())
-        except asyncio.TimeoutError:
-            raise TimeoutError(
-                f"{self.key} has not finished in time: it is still running, and can be awaited again"
-            ) from None
+        if not await wait_for_callback(self._task.when_done, time_left()):
+            raise TimeoutError(f"{self.key} has not finished in time: it is still running, and can be awaited again")
         if self._task._session.output_handlers:
             await event_loop.in_thread(self._task._session.show_output)
         if self._task._value is not None or self._task.failure is not None:
@@ -371,11 +365,8 @@ def collect(futures: Any, found: list[Future], in_graphs: bool = False) -> None:
     elif hasattr(futures, "__dask_graph__"):
         graph = futures.__dask_graph__() if in_graphs else None
         found += [value for value in dict(graph or {}).values() if isinstance(value, Future)]
-    elif isinstance(futures, dict):
-        for value in futures.values():
-            collect(value, found, in_graphs)
-    elif _may_hold_futures(futures):
-        for value in futures:
+    elif isinstance(futures, dict) or _may_hold_futures(futures):
+        for value in futures.values() if isinstance(futures, dict) else futures:
             collect(value, found, in_graphs)
     elif isinstance(futures, Iterator):
         raise TypeError(f"a {type(futures).__qualname__} can be iterated only once: convert it to a list")
@@ -457,14 +448,9 @@ def wait_for(futures: list[Future], timeout: float | str | None, count: int) -> 
 
 
 async def _wait_async(futures: list[Future], timeout: float | str | None, count: int) -> DoneAndNotDoneFutures:
-    import asyncio
-
-    done = wait_for_callback(functools.partial(_notify_when_done, futures, count))
-    try:
-        await asyncio.wait_for(done, seconds(timeout))
-    except asyncio.TimeoutError:
-        if sum(future.done() for future in futures) < count:
-            raise _pending_error(futures, timeout) from None
+    is_in_time = await wait_for_callback(functools.partial(_notify_when_done, futures, count), seconds(timeout))
+    if not is_in_time and sum(future.done() for future in futures) < count:
+        raise _pending_error(futures, timeout)
     return _partition_done(futures)
 
 
@@ -642,15 +628,14 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
 
     def _get(self) -> Future:
         try:
-            future = self.queue.get_nowait()
+            return self.queue.get_nowait()
         except queue.Empty:
             assert self._session is not None
             with self._session.waiting():
                 try:
-                    future = self.queue.get(timeout=self._time_left())
+                    return self.queue.get(timeout=self._time_left())
                 except queue.Empty:
                     raise self._timeout_error() from None
-        return future
 
     def _timeout_error(self) -> TimeoutError:
         return TimeoutError(f"after {seconds(self._timeout)} s, {self.count()} futures are pending")
@@ -707,10 +692,8 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
         import asyncio
 
         while not self.is_empty() and not self.has_ready():
-            try:
-                await asyncio.wait_for(wait_for_callback(self._wake_for_next), self._time_left())
-            except asyncio.TimeoutError:
-                raise self._timeout_error() from None
+            if not await wait_for_callback(self._wake_for_next, self._time_left()):
+                raise self._timeout_error()
         if self.is_empty():
             raise StopAsyncIteration
         future = self._get()

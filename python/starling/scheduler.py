@@ -254,14 +254,14 @@ class Scheduler(Server):
         if "dask_scheduler" in _parameters_of(function):
             kwargs = {**kwargs, "dask_scheduler": self}
         call = functools.partial(function, *args, **kwargs)
-        return await _call_maybe_async(call) if waits else self.loop.add_callback(call)
+        return await event_loop.settle(call()) if waits else self.loop.add_callback(call)
 
     async def _handle(self, name: str, kwargs: Any) -> Any:
         if name not in self.handlers:
             raise no_handler(name)
         handler = self.handlers[name]
         connection = [None] if _parameters_of(handler)[:1] in (["comm"], ["stream"]) else []
-        return await _call_maybe_async(handler, *connection, **kwargs)
+        return await event_loop.settle(handler(*connection, **kwargs))
 
     async def _register(self, pickled: bytes, name: str, is_idempotent: bool) -> None:
         if is_idempotent and name in self.plugins:
@@ -291,7 +291,7 @@ class Scheduler(Server):
 
     async def _start_plugin(self, plugin: Any) -> Any:
         if "start" in hooks_of(plugin):
-            await _call_maybe_async(plugin.start, self)
+            await event_loop.settle(plugin.start(self))
         return plugin
 
     async def _restore_plugins(self) -> None:
@@ -337,7 +337,7 @@ class Scheduler(Server):
         for name, plugin in list(self.plugins.items()):
             try:
                 if method := getattr(plugin, hook, None):
-                    await _call_maybe_async(method, *args, **kwargs)
+                    await event_loop.settle(method(*args, **kwargs))
             except Exception:
                 _logger.exception("%s of the scheduler plugin %r has failed", hook, name)
 
@@ -351,11 +351,6 @@ def no_handler(name: str) -> Exception:
 def no_plugin(name: str) -> Exception:
     """The error for a plugin that is not there."""
     return ValueError(f"there is no scheduler plugin {name!r}: `dask_scheduler.plugins` has their names")
-
-
-async def _call_maybe_async(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    result = function(*args, **kwargs)
-    return await result if inspect.isawaitable(result) else result
 
 
 def _parameters_of(function: Callable[..., Any]) -> list[str]:

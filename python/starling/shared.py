@@ -320,10 +320,7 @@ class Queue(_Shared):
         return values
 
     def _load(self, text: str) -> Any:
-        try:
-            return _shared_values.load(text, self._resolved_client())
-        finally:
-            _shared_values.unlink(text, self._resolved_client()._session)
+        return self._load_batch([text])[0]
 
     def _requeue(self, text: str) -> None:
         self._make_request("put", value=text, maxsize=0, wait_ms=None).send()

@@ -13,7 +13,7 @@ from starling._core import event_loop
 from starling._core.task_options import _PRIORITY_MAX, _options
 from starling._server import running_nodes
 from starling.actor import Actor, ActorFuture
-from starling.scheduler import Scheduler, _call_maybe_async, _parameters_of, no_handler
+from starling.scheduler import Scheduler, _parameters_of, no_handler
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -33,8 +33,10 @@ def run(client: Client, function: Callable[..., Any], args: Any, kwargs: Any, wa
     unless the function could leave handlers or plugins there, which clients would not reach."""
     is_local = "dask_scheduler" not in _parameters_of(function) and local_scheduler(client) is not None
     if is_local and not client._select_workers(None):
-        loop, local_call = event_loop.shared_loop(), functools.partial(_call_maybe_async, function, *args, **kwargs)
-        return event_loop.run_on(loop, local_call) if waits else loop.add_callback(local_call)
+        loop, local_call = event_loop.shared_loop(), functools.partial(function, *args, **kwargs)
+        return (
+            event_loop.run_on(loop, lambda: event_loop.settle(local_call())) if waits else loop.add_callback(local_call)
+        )
     call = ensure(client)._run(function, args, kwargs, waits)
     return call.result() if waits else call._confirm()
 
@@ -62,8 +64,7 @@ def find(client: Client) -> Actor | None:
 
 def _start(client: Client) -> Actor | None:
     # Libraries open ports in this process, and point workers at the host of the scheduler's address.
-    with event_loop.blocking():
-        host = urllib.parse.urlsplit(client._describe_scheduler()["address"]).hostname
+    host = urllib.parse.urlsplit(client._describe_scheduler()["address"]).hostname
     options = _options(host, None, None, _PRIORITY_MAX, True, "scheduler")
     return named_actors.start(client, named_actors.SCHEDULER, Scheduler, (), {}, options)
 

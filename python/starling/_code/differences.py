@@ -11,6 +11,7 @@ import os
 import sys
 import types
 from collections.abc import Iterable, Iterator, Mapping, Set
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from starling._code.importer import variables_of
@@ -54,8 +55,7 @@ def differs_from_bytecode(code: types.CodeType, cached: str | None, read_at: flo
         # An import replaces an outdated file, if it can. A later one is from another process, or from this source.
         is_current = cached and not sys.dont_write_bytecode and os.access(os.path.dirname(cached), os.W_OK)
         if cached and is_current and os.path.getmtime(cached) <= read_at:
-            with open(cached, "rb") as file:
-                return bool(marshal.loads(file.read()[_BYTECODE_HEADER_BYTES:]) != code)
+            return bool(marshal.loads(Path(cached).read_bytes()[_BYTECODE_HEADER_BYTES:]) != code)
     return False
 
 

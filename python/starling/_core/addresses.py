@@ -79,6 +79,14 @@ def ensure_ip(hostname: str) -> str:
     return str(min(found, key=lambda entry: entry[0] != socket.AF_INET)[4][0])
 
 
+def ip_to_listen_on(host: str) -> str:
+    """Like :func:`ensure_ip`, but raises `ValueError` with advice."""
+    try:
+        return ensure_ip(host)
+    except (OSError, UnicodeError) as error:
+        raise ValueError(f"the host {host!r} is unknown: give a name or IP address of this machine ({error})") from None
+
+
 def get_ip(host: str = "198.51.100.1", port: int = 80) -> str:
     """The local IP address through which this machine reaches a host, or the loopback address if there is no route.
 

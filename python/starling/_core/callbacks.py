@@ -5,37 +5,38 @@ from __future__ import annotations
 import contextlib
 import queue
 import threading
+import traceback
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from starling._core.task import Task
 
 
-async def wait_for_callback(register: Callable[[Callable[[], None]], object]) -> None:
-    """Passes a callback to `register`, and waits until some thread calls it. Waiting does not occupy a thread."""
+async def wait_for_callback(register: Callable[[Callable[[], None]], object], timeout: float | None = None) -> bool:
+    """Passes a callback to `register`, and waits until some thread calls it. Returns false after the timeout. Waiting
+    does not occupy a thread."""
     import asyncio
 
-    loop = asyncio.get_running_loop()
-    called = loop.create_future()
-
-    def resolve() -> None:
-        if not called.done():
-            called.set_result(None)
+    loop, called = asyncio.get_running_loop(), asyncio.Event()
 
     def call() -> None:
         # The loop may be closed, in which case nobody is waiting.
         with contextlib.suppress(RuntimeError):
-            loop.call_soon_threadsafe(resolve)
+            loop.call_soon_threadsafe(called.set)
 
     register(call)
-    await called
+    try:
+        return await asyncio.wait_for(called.wait(), timeout)
+    except asyncio.TimeoutError:
+        return False
 
 
 _Callback = Callable[[], Any]
 _tasks_with_callbacks: set[Task] = set()
 """Strong references to the tasks that have callbacks. The session holds only weak ones."""
-_callback_queue: queue.SimpleQueue[_Callback] | None = None
-_callback_lock = threading.Lock()
+_callback_queue: Final[queue.SimpleQueue[_Callback]] = queue.SimpleQueue()
+_has_thread: Final = threading.Lock()
+"""Acquired once, by whoever starts the callback thread."""
 
 
 def call_when_done(task: Task, function: _Callback) -> None:
@@ -43,32 +44,21 @@ def call_when_done(task: Task, function: _Callback) -> None:
 
     def on_done() -> None:
         _tasks_with_callbacks.discard(task)
-        _callbacks().put(function)
+        _callback_queue.put(function)
+        if _has_thread.acquire(blocking=False):
+            threading.Thread(target=_run_callbacks, name="starling-callbacks", daemon=True).start()
 
     _tasks_with_callbacks.add(task)
     task.when_done(on_done)
 
 
-def _callbacks() -> queue.SimpleQueue[_Callback]:
-    """The queue of the callback thread. User callbacks get their own thread because they may wait for other futures."""
-    global _callback_queue
-    with _callback_lock:
-        if _callback_queue is None:
-            _callback_queue = queue.SimpleQueue()
-            threading.Thread(
-                target=_run_callbacks, args=(_callback_queue,), name="starling-callbacks", daemon=True
-            ).start()
-        return _callback_queue
-
-
-def _run_callbacks(callbacks: queue.SimpleQueue[_Callback]) -> None:
+def _run_callbacks() -> None:
+    """User callbacks get their own thread because they may wait for other futures."""
     while True:
-        function = callbacks.get()
+        function = _callback_queue.get()
         try:
             function()
         except Exception:
             # As in `concurrent.futures`: report the exception, and continue with the next callback.
-            import traceback
-
             traceback.print_exc()
         del function

@@ -205,15 +205,12 @@ class Channel:
     def is_over(self) -> bool:
         return self._close_reason is not None
 
-    def _forked(self) -> None:
-        """In a forked child: closes this copy of the socket, which belongs to the parent."""
-        self._is_forked = True
-        self._connection.forget()
-
 
 def _after_fork() -> None:
-    for session in list(_channels):
-        session._forked()
+    """In a forked child: closes its copies of the sockets, which belong to the parent."""
+    for channel in list(_channels):
+        channel._is_forked = True
+        channel._connection.forget()
 
 
 os.register_at_fork(after_in_child=_after_fork)

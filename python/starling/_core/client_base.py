@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import functools
+import threading
 import warnings
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from starling._core import event_loop, task_context
 from starling._core.assignable import assignable_property
-from starling._core.durations import seconds
 from starling._core.key_scope import KeyScope
 from starling._core.session import Session
 
@@ -18,7 +17,7 @@ if TYPE_CHECKING:
     from starling.cluster import Cluster
 
 
-class ClientBase:
+class ClientBase(event_loop.LoopOwner):
     """A cluster session and an event loop. :class:`starling.Client` combines the subclasses."""
 
     id: str
@@ -64,34 +63,5 @@ class ClientBase:
         package is installed."""
         return event_loop.shared_loop()
 
-    def sync(
-        self,
-        func: Callable[..., Any],
-        *args: Any,
-        asynchronous: bool | None = None,
-        callback_timeout: float | str | None = None,
-        **kwargs: Any,
-    ) -> Any:
-        """Runs a coroutine function on :attr:`loop`, where this client's calls are awaited, and returns its result.
-
-        Parameters
-        ----------
-        func, *args, **kwargs
-            The coroutine function and its arguments.
-        asynchronous
-            True to return an awaitable immediately. The default is :attr:`asynchronous`.
-        callback_timeout
-            The time after which the call is cancelled, and raises `TimeoutError`.
-
-        Examples
-        --------
-        >>> async def total():
-        ...     return await client.submit(sum, await client.scatter([1, 2, 3]))
-        >>> client.sync(total)
-        6
-        """
-        call = functools.partial(func, *args, **kwargs)
-        limited = functools.partial(event_loop.call_within, call, seconds(callback_timeout))
-        if self.asynchronous if asynchronous is None else asynchronous:
-            return call() if callback_timeout is None else limited()
-        return event_loop.run_on(self.loop, limited, self._session.wait_for)
+    def _wait_for_loop(self, done: threading.Event) -> None:
+        self._session.wait_for(done)

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
+import functools
 import threading
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -126,9 +127,8 @@ class Deferrals:
         """
         tasks = [self._session.new_task(key) for key in keys]
         deferral = Deferral(tasks, is_optional)
-        arguments = (self._run, deferral, submit)
-        thread = threading.Thread(target=contextvars.copy_context().run, args=arguments, name="starling-deferral")
-        thread.daemon = True
+        run = functools.partial(contextvars.copy_context().run, self._run, deferral, submit)
+        thread = threading.Thread(target=run, name="starling-deferral", daemon=True)
         with self._lock:
             thread.start()
             self.running.add(deferral)

@@ -16,6 +16,7 @@ import threading
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
+from starling._core.durations import seconds
 from starling._dask_compat.private_members import running_asyncio_loop
 
 if TYPE_CHECKING:
@@ -130,6 +131,11 @@ def _unpack(result: Any, error: BaseException | None) -> Any:
     return result
 
 
+async def settle(result: Any) -> Any:
+    """Awaits the result of a function that may have been defined with or without `async`."""
+    return await result if inspect.isawaitable(result) else result
+
+
 async def call_within(call: Callable[[], Any], timeout: float | None) -> Any:
     """Calls a function, and awaits its result with a timeout if it is awaitable."""
     import asyncio
@@ -178,6 +184,48 @@ def run_on(
         return _unpack(*outcome.result())
     finally:
         outcome.cancel()
+
+
+class LoopOwner:
+    """The base class of clients and clusters, which have a `loop` and may be `asynchronous`."""
+
+    loop: Any
+    asynchronous: Any
+
+    def sync(
+        self,
+        func: Callable[..., Any],
+        *args: Any,
+        asynchronous: bool | None = None,
+        callback_timeout: float | str | None = None,
+        **kwargs: Any,
+    ) -> Any:
+        """Runs a coroutine function on :attr:`loop`, where this object's calls are awaited, and returns its result.
+
+        Parameters
+        ----------
+        func, *args, **kwargs
+            The coroutine function and its arguments.
+        asynchronous
+            True to return an awaitable immediately. The default is :attr:`asynchronous`.
+        callback_timeout
+            The time after which the call is cancelled, and raises `TimeoutError`.
+
+        Examples
+        --------
+        >>> async def total():
+        ...     return await client.submit(sum, await client.scatter([1, 2, 3]))
+        >>> client.sync(total)
+        6
+        """
+        call = functools.partial(func, *args, **kwargs)
+        limited = functools.partial(call_within, call, seconds(callback_timeout))
+        if self.asynchronous if asynchronous is None else asynchronous:
+            return call() if callback_timeout is None else limited()
+        return run_on(self.loop, limited, self._wait_for_loop)
+
+    def _wait_for_loop(self, done: threading.Event) -> None:
+        done.wait()
 
 
 class PlainLoop:

@@ -8,21 +8,14 @@ from typing import Any, TypeVar, cast
 from starling._core.callbacks import wait_for_callback
 from starling._core.client_base import ClientBase
 from starling._core.rpc_request import RpcRequest
+from starling._dask_compat.private_members import running_asyncio_loop
 
 _T = TypeVar("_T")
 
 
 def is_awaited(client: ClientBase) -> bool:
     """True for an asynchronous client on an event loop's thread. On other threads, calls block."""
-    if not client.asynchronous:
-        return False
-    import asyncio
-
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return False
-    return True
+    return bool(client.asynchronous) and running_asyncio_loop() is not None
 
 
 def ask(

@@ -106,7 +106,5 @@ class RpcRequest:
         """Hands over a response that arrived after :meth:`cancel`, and rolls back a refused request."""
         if self._undo is not None and (self._is_too_large or json.loads(self._body or b"{}") == {"ok": None}):
             self._undo()
-        if self._on_late_response is not None and self._body is not None:
-            response = json.loads(self._body).get("ok")
-            if response is not None:
-                self._on_late_response(response)
+        if self._on_late_response is not None and (response := json.loads(self._body or b"{}").get("ok")) is not None:
+            self._on_late_response(response)

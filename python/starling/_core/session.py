@@ -66,9 +66,7 @@ class Session(Channel):
             return self._buffer_call(key, call, options, is_silent, is_listed, save_request)
         pieces, inputs = self.prepare_call(key, call, options, save_request)
         self.has_submitted = True
-        prefix = _SUBMIT.pack(len(options), len(inputs)) + options
-        if inputs:
-            prefix += self._numbers_of(inputs)
+        prefix = self._prefix(options, inputs)
         task = self.new_task(key)
         if inputs and self.code.has_holders:
             task.code = self.code.holder_among(inputs)
@@ -125,7 +123,7 @@ class Session(Channel):
         if self.deferrals.unsent and self._has_placeholder(members):
             return self.deferrals.buffer(key, members, functools.partial(self.submit_input_set, key, members))
         options = b'{"is_input_set": true}'
-        prefix = _SUBMIT.pack(len(options), len(members)) + options + self._numbers_of(members)
+        prefix = self._prefix(options, members)
         # A shuffle read needs the modules of the writes to load their parts.
         code = self.code.holder_for(self, [], members)
         task = self.new_task(key)
@@ -154,7 +152,7 @@ class Session(Channel):
         if not keys:
             return []
         self.has_submitted = True
-        prefix = _SUBMIT.pack(len(options), len(inputs)) + options + self._numbers_of(inputs)
+        prefix = self._prefix(options, inputs)
         numbers = list(itertools.islice(self._numbers, len(keys)))
         tasks = [Task(self, number, key) for number, key in zip(numbers, keys, strict=True)]
         if (holder := self.code.holder_among(inputs)) is not None:
@@ -174,11 +172,15 @@ class Session(Channel):
             self._by_key.update(zip(keys, references, strict=True))
         return tasks
 
-    def _numbers_of(self, inputs: Sequence[Input]) -> bytes:
+    def _prefix(self, options: bytes, inputs: Sequence[Input] = ()) -> bytes:
+        """What precedes the value in a request. This returns once the cluster knows all inputs."""
+        prefix = _SUBMIT.pack(len(options), len(inputs)) + options
+        if not inputs:
+            return prefix
         self.check_inputs(inputs)
         if self.deferrals.unsent:
             self.deferrals.submit_now(inputs)  # type: ignore[arg-type]
-        return wire.pack_numbers([dependency.number for dependency in inputs])
+        return prefix + wire.pack_numbers([dependency.number for dependency in inputs])
 
     def check_inputs(self, inputs: Sequence[Input]) -> None:
         """Raises an error unless all the tasks belong to this session and are not released."""
@@ -198,10 +200,7 @@ class Session(Channel):
 
     def store(self, key: Any, pieces: Sequence[Buffer], options: bytes = b"") -> Task:
         """Scatters unlisted buffers that need no modules."""
-        task = self.new_task(key)
-        prefix = _SUBMIT.pack(len(options), 0) + options
-        self._connection.send(*wire.value_frame(wire.SCATTER, task.number, pieces, 0, prefix))
-        return task
+        return self.request(wire.SCATTER, key, pieces, self._prefix(options))
 
     def send_ahead(self, key: Any, pieces: Sequence[Buffer]) -> Task:
         """Scatters an unlisted value as an input of tasks that are about to be submitted."""
@@ -215,14 +214,12 @@ class Session(Channel):
 
     def run_on(self, key: Any, call: PickledCall, options: Mapping[str, Any]) -> Task:
         """Sends a call straight to the worker that the options name, without waiting."""
-        (pieces, inputs), encoded = call, json.dumps(options).encode()
-        prefix = _SUBMIT.pack(len(encoded), len(inputs)) + encoded + self._numbers_of(inputs)
-        return self.request(wire.RUN_ON, key, pieces, prefix)
+        return self.request(wire.RUN_ON, key, call[0], self._prefix(json.dumps(options).encode(), call[1]))
 
     def invoke(self, actor: str, kept_as: str | None, pieces: Sequence[Buffer]) -> Task:
         """Sends a method call to an actor, without waiting. `kept_as` is the dataset of a named actor."""
         options = json.dumps({"actor": actor, "kept_as": kept_as}).encode()
-        return self.request(wire.INVOKE, f"the call of {actor}", pieces, _SUBMIT.pack(len(options), 0) + options)
+        return self.request(wire.INVOKE, f"the call of {actor}", pieces, self._prefix(options))
 
     def query(self, query: bytes) -> Task:
         """Starts a query without waiting. Its result is one buffer with the rows, empty if they stay on the workers."""

@@ -9,10 +9,11 @@ import atexit
 import contextvars
 import ctypes
 import threading
-import time
 import weakref
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
+
+from starling._core.durations import deadline
 
 if TYPE_CHECKING:
     from starling._worker.threads import ThreadSlot, ThreadWorker
@@ -47,6 +48,6 @@ def stop_threads() -> None:
     alive = [thread for thread in threading.enumerate() if thread in threads and thread != threading.current_thread()]
     for thread in alive:
         ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident or 0), ctypes.py_object(SystemExit))
-    deadline = time.monotonic() + _STOP_SECONDS
+    time_left = deadline(_STOP_SECONDS)
     for thread in alive:
-        thread.join(max(0.0, deadline - time.monotonic()))
+        thread.join(time_left())

@@ -118,9 +118,7 @@ def fused_operands(expr: Any) -> list[Any]:
 
 def fused_members(expr: Any) -> list[Any]:
     """The expressions that Dask's blockwise fusion has combined in this one, or else only this one."""
-    if not isinstance(expr, _Fused):
-        return [expr]
-    return [member for each in expr.operand("exprs") for member in fused_members(each)]
+    return [member for each in fused_operands(expr) for member in fused_members(each)] or [expr]
 
 
 def blockwise_call(expr: Any) -> tuple[Any, list[Any], dict[str, Any]]:

@@ -82,25 +82,33 @@ class Pattern:
 
 def flatten_task(node: GraphNode) -> FlatTask | None:
     """`None` if the task takes a future, or has a node of an unknown class."""
-    flattener = _Flattener()
+    try:
+        task, _ = flatten_with_keys(node, accepts_futures=False)
+    except ValueError:
+        return None
+    return task if len(task.inputs) == len(node.dependencies) else None
+
+
+def flatten_with_keys(node: GraphNode, accepts_futures: bool = True) -> tuple[FlatTask, list[GraphNode]]:
+    """Also returns the nodes that Dask has fused into the task. With `accepts_futures`, a future counts as an input.
+
+    Raises `ValueError` if the task has an unknown form.
+    """
+    flattener = _Flattener(accepts_futures)
     try:
         result = flattener.add(node, None)
-    except (_UnknownNodeError, KeyError, RecursionError):
-        return None
-    if len(flattener.inputs) != len(node.dependencies):
-        return None
+    except (KeyError, RecursionError) as error:
+        raise ValueError("the task has an unknown form") from error
     structure = Structure(tuple(flattener.calls), tuple(flattener.bindings), result)
-    return FlatTask(structure, flattener.literals, tuple(flattener.inputs))
-
-
-class _UnknownNodeError(Exception):
-    pass
+    return FlatTask(structure, flattener.literals, tuple(flattener.inputs)), flattener.fused_nodes
 
 
 class _Flattener:
-    __slots__ = ("bindings", "calls", "inputs", "literals")
+    __slots__ = ("_accepts_futures", "bindings", "calls", "fused_nodes", "inputs", "literals")
 
-    def __init__(self) -> None:
+    def __init__(self, accepts_futures: bool) -> None:
+        self._accepts_futures = accepts_futures
+        self.fused_nodes: list[GraphNode] = []
         self.inputs: dict[Any, int] = {}
         self.literals: list[Any] = []
         self.calls: list[Call] = []
@@ -109,14 +117,14 @@ class _Flattener:
     def add(self, value: Any, scope: _Scope) -> Operand:
         if isinstance(value, (GraphNode, TaskRef)):
             kind: Any = type(value)
-            if kind is TaskRef:
+            if kind is TaskRef or (self._accepts_futures and isinstance(value, TaskRef)):
                 return self._add_reference(value.key, scope)
             if kind is Alias:
                 return self._add_reference(value.target, scope)
             if kind.__call__ is Task.__call__:
                 return self._add_task(value, scope)
             if kind is not DataNode:
-                raise _UnknownNodeError
+                raise ValueError("the task has a node of an unknown class")
             value = value.value
         self.literals.append(value)
         return _LITERAL, len(self.literals) - 1
@@ -141,6 +149,7 @@ class _Flattener:
         return _CALL, len(self.calls) - 1
 
     def _add_subgraph(self, outer: _Scope, nodes: dict[Any, Any], output: Any, names: Any, *arguments: Any) -> Operand:
+        self.fused_nodes += nodes.values()
         # The nodes are in no particular order, so each gets a binding before any is visited.
         first = len(self.bindings)
         self.bindings += [None] * len(nodes)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import functools
 from typing import Any, NamedTuple
 
-from dask._task_spec import GraphNode, NestedContainer, TaskRef
+from dask._task_spec import NestedContainer
 
 from starling._dask_compat import flat_tasks, lazy_tasks
-from starling._dask_compat.flat_tasks import Call, FlatTask, Kind, Operand, Structure
+from starling._dask_compat.flat_tasks import Call, Kind, Operand, Structure
 
 
 class Shape(NamedTuple):
@@ -35,37 +35,6 @@ def shape_of(structure: Structure) -> Shape:
 
     result = renumber(structure.result)
     return Shape(tuple(calls), result, tuple(numbers[Kind.LITERAL]), tuple(numbers[Kind.INPUT]))
-
-
-def flatten_with_keys(node: GraphNode) -> tuple[FlatTask, list[GraphNode]]:
-    """Like `flatten_task`, but a future counts as an input. Also returns the nodes that Dask has fused into the task.
-
-    Raises `ValueError` for a node of an unknown class.
-    """
-    flattener = _Flattener()
-    try:
-        result = flattener.add(node, None)
-    except (flat_tasks._UnknownNodeError, KeyError, RecursionError) as error:
-        raise ValueError("the task has an unknown form") from error
-    structure = Structure(tuple(flattener.calls), tuple(flattener.bindings), result)
-    return FlatTask(structure, flattener.literals, tuple(flattener.inputs)), flattener.fused_nodes
-
-
-class _Flattener(flat_tasks._Flattener):
-    __slots__ = ("fused_nodes",)
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.fused_nodes: list[GraphNode] = []
-
-    def add(self, value: Any, scope: flat_tasks._Scope) -> Operand:
-        if isinstance(value, TaskRef):
-            return self._add_reference(value.key, scope)
-        return flat_tasks._Flattener.add(self, value, scope)
-
-    def _add_subgraph(self, outer: Any, nodes: dict[Any, Any], output: Any, names: Any, *arguments: Any) -> Operand:
-        self.fused_nodes += nodes.values()
-        return super()._add_subgraph(outer, nodes, output, names, *arguments)
 
 
 def is_subgraph(function: Any) -> bool:

@@ -9,8 +9,7 @@ import uuid
 from collections.abc import Callable
 from typing import Any, Final
 
-from starling._core import event_loop
-from starling._core.client_base import ClientBase
+from starling._core import event_loop, open_clients
 from starling._dask_compat import patching
 from starling._dask_hooks.scheduler import _Scheduler, client_of
 from starling.future import Future
@@ -22,7 +21,7 @@ def _choose_on_loop(get_scheduler: Callable[..., Any], /, *args: Any, **kwargs: 
     if event_loop.this_thread.runs_loop:
         with event_loop.blocking():
             client = getattr(get_scheduler(*args, **kwargs), "__self__", None)
-        if isinstance(client, ClientBase) and client.asynchronous and not client._is_async:
+        if isinstance(client, open_clients.client_class) and client.asynchronous and not client._is_async:
             return _Scheduler(client)
     return get_scheduler(*args, **kwargs)
 

@@ -7,8 +7,8 @@ for deliberately unsupported names.
 from __future__ import annotations
 
 import functools
-import importlib
 import opcode
+import pkgutil
 import sys
 import types
 from importlib.machinery import ModuleSpec
@@ -60,7 +60,7 @@ def as_distributed() -> None:
 
 
 def _replace_close_signal(package: types.ModuleType) -> None:
-    replacement = importlib.import_module("starling._clusters.servers.shutdown").send_close_signal
+    replacement = pkgutil.resolve_name("starling._clusters.servers.shutdown:send_close_signal")
     for name, module in list(sys.modules.items()):
         if name.partition(".")[0] == package.__name__ and "send_close_signal" in vars(module):
             vars(module)["send_close_signal"] = replacement
@@ -137,9 +137,7 @@ def _load_member(module: types.ModuleType, member: str) -> Any:
 
 def resolve(name: str) -> Any:
     """Imports the object behind a dotted name of the shim."""
-    source, _, member = NAMES[name].partition(":")
-    module = importlib.import_module(source)
-    return getattr(module, member) if member else module
+    return pkgutil.resolve_name(NAMES[name])
 
 
 def missing(module: str, member: str) -> NoReturn:

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import functools
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
 from starling._core import event_loop
-from starling._core.durations import seconds
 from starling._dask_compat.private_members import running_asyncio_loop
 from starling._distributed.utils import sync
 
@@ -43,10 +41,8 @@ class LoopRunner:
         return sync(self.loop, func, *args, **kwargs)
 
 
-class SyncMethodMixin:
+class SyncMethodMixin(event_loop.LoopOwner):
     """Adds `sync` and `asynchronous`, as a client has them, to a class with a `loop`."""
-
-    loop: Any
 
     @property
     def asynchronous(self) -> bool:
@@ -55,20 +51,6 @@ class SyncMethodMixin:
         if loop is None or not loop.is_running():
             return bool(getattr(self, "_asynchronous", False))
         return running_asyncio_loop() is loop
-
-    def sync(
-        self,
-        func: Callable[..., Any],
-        *args: Any,
-        asynchronous: bool | None = None,
-        callback_timeout: float | str | None = None,
-        **kwargs: Any,
-    ) -> Any:
-        """See :meth:`Client.sync`."""
-        call = functools.partial(func, *args, **kwargs)
-        if not (self.asynchronous if asynchronous is None else asynchronous):
-            return sync(self.loop, call, callback_timeout=callback_timeout)
-        return call() if callback_timeout is None else event_loop.call_within(call, seconds(callback_timeout))
 
 
 async def gather_all(args: Iterable[Awaitable[Any]], quiet_exceptions: object = ()) -> list[Any]:

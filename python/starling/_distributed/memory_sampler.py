@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from starling._core import event_loop, open_clients
 from starling._core.durations import seconds
-from starling._core.rpc_request import RpcRequest
 from starling._core.session import Session
 from starling.errors import StarlingError
 
@@ -110,7 +109,7 @@ class _Recording:
                 self._sample()
 
     def _sample(self) -> None:
-        workers = RpcRequest(self._session, "metrics", {}).send_and_wait(flags=None).values()
+        workers = self._session.rpc_in_slot("metrics").values()
         now, process = time.time(), sum(worker["process_bytes"] for worker in workers)
         managed = min(process, sum(worker["managed_bytes"] for worker in workers))
         spilled, unmanaged = sum(worker["spilled_bytes"] for worker in workers), process - managed

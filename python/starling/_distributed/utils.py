@@ -10,6 +10,7 @@ import importlib
 import inspect
 import logging
 import os
+import pkgutil
 import socket
 import sys
 import tempfile
@@ -18,6 +19,7 @@ import time
 import uuid
 import warnings
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from types import TracebackType
 from typing import Any, Final
 
@@ -132,8 +134,7 @@ def check_dtype_support(meta_input: object) -> None:
 
 def import_term(name: str) -> Any:
     """The module, or member of a module, with this dotted name."""
-    module, _, member = name.rpartition(".")
-    return getattr(importlib.import_module(module), member) if module else importlib.import_module(name)
+    return pkgutil.resolve_name(":".join(name.rsplit(".", 1)))
 
 
 def has_keyword(func: Callable[..., Any], keyword: str) -> bool:
@@ -158,8 +159,7 @@ def temp_default_client(c: Any) -> Iterator[None]:
 def tmp_text(filename: str, text: str) -> Iterator[str]:
     """Yields the path of a temporary file with this name and text."""
     with tempfile.TemporaryDirectory() as folder:
-        with open(path := os.path.join(folder, filename), "w") as file:
-            file.write(text)
+        Path(path := os.path.join(folder, filename)).write_text(text)
         yield path
 
 

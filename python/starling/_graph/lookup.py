@@ -6,6 +6,7 @@ import itertools
 
 from starling._core.keys import has_token
 from starling._core.session import Session
+from starling._dask_compat.graphs import dependents_of, reachable
 from starling._graph.graph import Key, TaskGraph, layer_of
 from starling._graph.target import Target
 
@@ -35,13 +36,4 @@ def _ambiguous_keys(graph: TaskGraph, session: Session) -> set[Key]:
     plain_layers = {layer for layer in set(map(layer_of, keys)) if not has_token(layer)}
     ambiguous = {key for key in keys if layer_of(key) in plain_layers and not has_token(key)} if plain_layers else set()
     ambiguous.update(key for key, task in session.find_all(keys).items() if task.is_named)
-    dependents: dict[Key, list[Key]] = {}
-    for key, node in graph.nodes.items() if ambiguous else ():
-        for name in node.dependencies:
-            dependents.setdefault(name, []).append(key)
-    stack = list(ambiguous)
-    while stack:
-        new = [key for key in dependents.get(stack.pop(), ()) if key not in ambiguous]
-        ambiguous.update(new)
-        stack += new
-    return ambiguous
+    return reachable(ambiguous, dependents_of(graph.nodes)) if ambiguous else ambiguous

@@ -43,8 +43,7 @@ class _FoundError(Exception):
 class _SizeLimit:
     """A file that takes only a small pickle."""
 
-    def __init__(self) -> None:
-        self._nbytes = 0
+    _nbytes = 0
 
     def write(self, data: Any) -> None:
         self._nbytes += memoryview(data).nbytes

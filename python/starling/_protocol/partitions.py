@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import pickle
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
+from starling._protocol.reducers import LoadsAs
 from starling._protocol.wire import Buffer
 
 if TYPE_CHECKING:
@@ -27,7 +28,7 @@ def as_partition(table: pyarrow.Table) -> object:
     # A buffer that grows would be copied several times.
     stream = pyarrow.allocate_buffer(counter.size())
     _write_stream(table, pyarrow.FixedSizeBufferWriter(stream))
-    return _Partition(stream)
+    return LoadsAs(load_table, pickle.PickleBuffer(stream))
 
 
 def load_table(stream: Buffer) -> pyarrow.Table:
@@ -68,13 +69,3 @@ def _write_stream(table: pyarrow.Table, sink: pyarrow.NativeFile) -> None:
 
     with pyarrow.ipc.new_stream(sink, table.schema, options=pyarrow.ipc.IpcWriteOptions()) as writer:
         writer.write_table(table, _BATCH_ROWS)
-
-
-class _Partition:
-    __slots__ = ("_stream",)
-
-    def __init__(self, stream: pyarrow.Buffer) -> None:
-        self._stream = stream
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return load_table, (pickle.PickleBuffer(self._stream),)

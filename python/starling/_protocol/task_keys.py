@@ -14,6 +14,7 @@ the trailer only on demand.
 
 from __future__ import annotations
 
+import contextlib
 import numbers
 import pickle
 import re
@@ -75,11 +76,9 @@ def with_key(pieces: list[Buffer], key: Any, options: bytes, is_observed: bool) 
 
 def _dumps(key: Any, options: bytes) -> bytes:
     """A pickle that names no class. A worker may not have it, and the sampling thread must import nothing."""
-    try:
+    with contextlib.suppress(Exception):
         if pickle.STACK_GLOBAL not in (body := pickle.dumps((key, options), 5)):
             return body
-    except Exception:
-        pass
     return pickle.dumps((_builtin_key(key), options), 5)
 
 

@@ -11,14 +11,15 @@ from typing import Any, Final
 
 from starling._clusters.deploy import job_files
 from starling._clusters.deploy.remote_clusters import SchedulerOptions, refuse_certificates, write_secret
+from starling._clusters.deploy.scaler import Policy
 from starling._core import event_loop
 from starling._core.event_loop import awaitable
 from starling._settings import export
 from starling.batch import _lifetime
-from starling.batch._job import Job, JobContext, logger, make_folder, settle
+from starling.batch._job import Job, JobContext, logger, make_folder
 from starling.batch._queue import JobQueue
 from starling.batch._settings import Settings, UsageError, refuse_unknown
-from starling.batch._spec_members import SpecMembers
+from starling.cluster import Cluster, _ScaleResult
 from starling.cluster import Job as JobState
 
 _EXAMPLE_JOB: Final = "dummy-name"
@@ -26,7 +27,7 @@ _EXAMPLE_ADDRESS: Final = "tcp://scheduler:8786"
 _FALLBACK_ADDRESSES_MAX: Final = 7
 
 
-class JobQueueCluster(SpecMembers):
+class JobQueueCluster(Cluster):
     """A cluster with a local scheduler, whose workers run as batch jobs. Use a subclass, or give `job_cls`.
 
     A job is replaced shortly before its wall time expires, and its workers hand over their results. Omitted options are
@@ -132,7 +133,12 @@ class JobQueueCluster(SpecMembers):
         self._job_kwargs = {"config_name": config_name, "interface": interface, "protocol": protocol, "security": None}
         # The program may change its lists for another cluster, before this one writes its last script.
         self._job_kwargs |= {key: item.copy() if type(item) in (dict, list) else item for key, item in options.items()}
-        self._set_spec({"cls": self.job_cls, "options": self._job_kwargs})
+        self.new_spec: dict[str, Any] = {"cls": self.job_cls, "options": self._job_kwargs}
+        for method in ("new_worker_spec", "_new_worker_name"):
+            if hasattr(self, method):
+                warnings.warn(f"{method} is not called: vary jobs by their name, in a subclass of Job", stacklevel=2)
+        self._unwanted_jobs: set[str] = set()
+        """The jobs that :meth:`scale_down` has named."""
         self._scheduler_contact = _EXAMPLE_ADDRESS
         self._joined_at: dict[str, float] = {}
         self._renewal_ages: dict[str, float] = {}
@@ -211,6 +217,44 @@ class JobQueueCluster(SpecMembers):
         jobs = self._queue.jobs.copy()
         return {name: _SubmittedJob.of(state, jobs[name]) for name, state in super().workers.items() if name in jobs}
 
+    # The members that dask-jobqueue's clusters inherit from `SpecCluster`, as a view of the autoscaler's jobs.
+
+    @property
+    def worker_spec(self) -> dict[str, dict[str, Any]]:
+        """The class and options of each job that is submitted, or is about to be. Changes to it have no effect."""
+        scaler, prefix = self._scaler, self._first_jobs()[0]
+        count = min(max(scaler.policy.minimum, scaler.size), scaler.policy.maximum)
+        submitted = list(scaler.jobs)
+        names = [name for name in submitted if name not in self._unwanted_jobs][:count]
+        first = max((int(name.rpartition("-")[2]) + 1 for name in submitted), default=0)
+        names += [f"{prefix}-{number}" for number in range(first, first + count - len(names))]
+        return dict.fromkeys(names, self.new_spec)
+
+    @property
+    def plan(self) -> set[str]:
+        """The names of the workers in :attr:`worker_spec`."""
+        return self._worker_names(self.worker_spec)
+
+    def scale_down(self, workers: Iterable[str]) -> _ScaleResult:
+        """Retires the jobs of some workers, and lowers a fixed size accordingly. Does not wait.
+
+        Parameters
+        ----------
+        workers
+            The names of jobs, or of any of their workers.
+
+        Examples
+        --------
+        >>> with SLURMCluster(cores=8, memory="32 GB") as batch:
+        ...     _ = batch.scale_down(batch.requested - batch.observed)  # the pending jobs
+        """
+        names, policy = set(workers), self._scaler.policy
+        jobs = {job for job in list(self._scaler.jobs) if job in names or names & self._worker_names([job])}
+        count = max(0, policy.minimum - len(jobs - self._unwanted_jobs))
+        self._unwanted_jobs = jobs | self._unwanted_jobs.intersection(self._scaler.jobs)
+        self._scaler.set_policy(Policy(count, count) if policy.minimum == policy.maximum else policy)
+        return _ScaleResult()
+
     @awaitable
     def close(self, timeout: float | None = None) -> None:
         """Cancels all jobs, and shuts down the cluster.
@@ -238,7 +282,7 @@ class JobQueueCluster(SpecMembers):
 
     def _run_hook(self, name: str) -> None:
         if getattr(type(self), name) is not getattr(JobQueueCluster, name):
-            event_loop.run_on(self.loop, lambda: settle(getattr(self, name)()))
+            event_loop.run_on(self.loop, lambda: event_loop.settle(getattr(self, name)()))
 
     # Jobs.
 

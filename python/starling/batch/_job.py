@@ -5,7 +5,6 @@ from __future__ import annotations
 import abc
 import contextlib
 import contextvars
-import inspect
 import logging
 import numbers
 import os
@@ -15,12 +14,14 @@ import sys
 import tempfile
 import warnings
 from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
 from typing import Any, ClassVar, Final, NamedTuple, TypeVar
 
 from starling._clusters.deploy.devices import Devices, device_arguments
 from starling._clusters.deploy.remote_clusters import refuse_certificates
 from starling._clusters.spec.process import ProcessInterface
 from starling._core.durations import seconds
+from starling._core.event_loop import settle
 from starling._core.sizes import parse_bytes
 from starling.batch import _commands, _shell, _systems
 from starling.batch._settings import Settings, refuse_unknown
@@ -195,8 +196,7 @@ class Job(ProcessInterface, abc.ABC):
     def job_file(self) -> Iterator[str]:
         """Writes the script to a temporary file, and gives its path."""
         with tempfile.TemporaryDirectory(prefix="starling-") as folder:
-            with open(path := os.path.join(folder, "job.sh"), "w") as file:
-                file.write(self.job_script())
+            Path(path := os.path.join(folder, "job.sh")).write_text(self.job_script())
             yield path
 
     def _set_size(self, cores: Any, memory: Any, processes: Any) -> None:
@@ -362,11 +362,6 @@ class Job(ProcessInterface, abc.ABC):
     @staticmethod
     async def _call(cmd: Sequence[str], *, shell: bool = False, **kwargs: Any) -> str:
         return await _commands.run(cmd, shell, **kwargs)
-
-
-async def settle(result: Any) -> Any:
-    """Awaits the result of a method that a subclass may have defined with or without `async`."""
-    return await result if inspect.isawaitable(result) else result
 
 
 def join_directives(lines: Sequence[str]) -> str:

@@ -16,7 +16,7 @@ from typing import Any
 
 from starling._core import event_loop
 from starling.batch import _commands, _watchdog
-from starling.batch._job import Job, logger, settle
+from starling.batch._job import Job, logger
 
 LIST_INTERVAL_SECONDS = 30.0
 """The minimum time between job listings. Sites ask their users not to poll the batch system often."""
@@ -49,7 +49,7 @@ class JobQueue:
 
     def submit(self, name: str, job: Job) -> None:
         """Submits a job. Raises `RuntimeError` with the batch system's message if that refuses."""
-        run_coroutine(lambda: settle(job.start()))
+        run_coroutine(lambda: event_loop.settle(job.start()))
         if job.job_id is None and job.status != "running":
             raise RuntimeError(f"{type(job).__name__}.start has returned without a job: its log may have the reason")
         self.jobs[name] = job
@@ -69,7 +69,7 @@ class JobQueue:
         """Cancels a job, which may have ended."""
         if (job := self.jobs.pop(name, None)) is None:
             return
-        run_coroutine(lambda: settle(job.close()))
+        run_coroutine(lambda: event_loop.settle(job.close()))
         if not job._is_cancel_pending:
             self._notify_watchdog("job", name, None)
 
@@ -130,8 +130,10 @@ def run_coroutine(call: Callable[[], Awaitable[Any]]) -> Any:
 
 
 def _list_command(job: Job) -> tuple[str, ...] | None:
-    command = None if job.job_id is None else job._system.list_command(getpass.getuser())
-    return None if command is None else (command[0], *job._list_options, *command[1:], *job._list_operands)
+    if job.job_id is None or not job._system.list_command:
+        return None
+    program, *arguments = (word.format(user=getpass.getuser()) for word in job._system.list_command)
+    return program, *job._list_options, *arguments, *job._list_operands
 
 
 def _has_standard_submission(job: Job) -> bool:

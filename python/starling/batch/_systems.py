@@ -18,15 +18,13 @@ class BatchSystem:
     """What its directives start with."""
     submit_program: ClassVar[str | None] = None
     """The command whose jobs the listing is known to have."""
+    list_command: ClassVar[tuple[str, ...]] = ()
+    """The command that lists the jobs of `{user}`, one per line, with the job id first."""
     walltime_pattern: ClassVar[str | None] = None
     """Finds the wall time in a directive."""
     walltime_example: ClassVar[str] = "00:30:00"
     job_id_pattern: ClassVar[str | None] = None
     """Finds the id in the output of the submit command, among a site's notices."""
-
-    def list_command(self, user: str) -> list[str] | None:
-        """The command that lists a user's jobs, one per line, with the job id first."""
-        return None
 
     def end_reason(self, columns: Sequence[str]) -> str | None:
         """Why the job in this row of the listing will not run: empty if it has finished, `None` if it is active."""
@@ -59,13 +57,11 @@ class BatchSystem:
 
 class Slurm(BatchSystem):
     name = "slurm"
+    list_command = ("squeue", "--all", "--noheader", "--format=%i", "--user={user}")
     prefix = "#SBATCH"
     submit_program = "sbatch"
     walltime_pattern = r"\s(?:-t\s*|--time[=\s]+)(\S+)"
     job_id_pattern = r"(?:Submitted batch job |^(?=\d+(?:;\S+)?$))(\d+)"
-
-    def list_command(self, user: str) -> list[str]:
-        return ["squeue", "--all", "--noheader", "--format=%i", f"--user={user}"]
 
     def cluster_name(self, output: str, submit_command: str, script: str) -> str | None:
         """The cluster that has a job, if it was submitted with `--clusters`."""
@@ -91,13 +87,11 @@ class Slurm(BatchSystem):
 
 class Pbs(BatchSystem):
     name = "pbs"
+    list_command: ClassVar[tuple[str, ...]] = ("qstat", "-u", "{user}")
     prefix = "#PBS"
     submit_program: ClassVar[str | None] = "qsub"
     walltime_pattern = r"(?:\b|-l)walltime=([^\s,]+)"
     job_id_pattern = r"^(\d+(?:\[\])?(?:\.\S+)?)$"
-
-    def list_command(self, user: str) -> list[str]:
-        return ["qstat", "-u", user]
 
     def server_name(self, submit_command: str, script: str) -> str | None:
         """The server that has a job, if its destination has the form `QUEUE@SERVER` or `@SERVER`."""
@@ -111,12 +105,10 @@ class Pbs(BatchSystem):
 
 class Moab(Pbs):
     name = "moab"
+    list_command = ("showq", "-w", "user={user}")
     # Depending on the site, the listing has Moab's ids or those of the resource manager.
     submit_program = None
     job_id_pattern = r"^((?:\w+\.)?\d+(?:\.\S+)?)$"
-
-    def list_command(self, user: str) -> list[str]:
-        return ["showq", "-w", f"user={user}"]
 
     def end_reason(self, columns: Sequence[str]) -> str | None:
         # Summaries, such as "2 active jobs", start with a number too.
@@ -129,13 +121,11 @@ class Moab(Pbs):
 
 class GridEngine(BatchSystem):
     name = "sge"
+    list_command = ("qstat", "-u", "{user}")
     prefix = "#$"
     submit_program = "qsub"
     walltime_pattern = r"\bh_rt=([^\s,]+)"
     job_id_pattern = r"Your job(?:-array)? (\d+)"
-
-    def list_command(self, user: str) -> list[str]:
-        return ["qstat", "-u", user]
 
     def end_reason(self, columns: Sequence[str]) -> str | None:
         return "it is in the error state" if "Eqw" in columns[4:5] else None
@@ -146,14 +136,12 @@ class GridEngine(BatchSystem):
 
 class Lsf(BatchSystem):
     name = "lsf"
+    list_command = ("bjobs", "-w", "-u", "{user}")
     prefix = "#BSUB"
     submit_program = "bsub"
     walltime_pattern = r"\s-W(?!e)\s*([^\s/]+)"
     walltime_example = "00:30"
     job_id_pattern = r"Job <(\d+)>"
-
-    def list_command(self, user: str) -> list[str]:
-        return ["bjobs", "-w", "-u", user]
 
     def is_empty_listing(self, error: str) -> bool:
         # With LSB_BJOBS_CONSISTENT_EXIT_CODE=Y, this has the exit code 255.
@@ -165,11 +153,9 @@ class Lsf(BatchSystem):
 
 class Oar(BatchSystem):
     name = "oar"
+    list_command = ("oarstat", "-u", "{user}")
     prefix = "#OAR"
     walltime_pattern = r"""\bwalltime=([^\s,"']+)"""
-
-    def list_command(self, user: str) -> list[str]:
-        return ["oarstat", "-u", user]
 
     def _seconds(self, text: str) -> float:
         # The first number is always the hours.
@@ -178,16 +164,14 @@ class Oar(BatchSystem):
 
 class HTCondor(BatchSystem):
     name = "htcondor"
+    # Without a user, this lists the jobs of whoever the submit command has authenticated as.
+    list_command = ("condor_q", "-af:j", "JobStatus", "HoldReasonCode", "HoldReason")
     submit_program = "condor_submit"
 
     _TIME_LIMIT: Final = r"(?:allowed_(?:job|execute)_duration|(?:\+|MY\.)(?:MaxRuntime|RequestRuntime))"
     """HTCondor's own limits, and the attributes by which large sites set theirs."""
     _REMOVED, _COMPLETED, _HELD = "3", "4", "5"
     _SPOOLING_HOLD_CODE: Final = "16"
-
-    def list_command(self, user: str) -> list[str]:
-        # Without a user, this lists the jobs of whoever the submit command has authenticated as.
-        return ["condor_q", "-af:j", "JobStatus", "HoldReasonCode", "HoldReason"]
 
     def end_reason(self, columns: Sequence[str]) -> str | None:
         _, status, hold_code, *reason = [*columns, "", ""]

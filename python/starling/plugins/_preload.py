@@ -9,6 +9,7 @@ import os
 import sys
 import types
 from collections.abc import Callable, Iterable
+from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from starling._core import thread_context
@@ -103,15 +104,13 @@ def _is_module_name(script: str) -> bool:
 
 
 def _import(script: str, name: str) -> types.ModuleType:
-    path, source = _path_of(script), script.encode()
-    if path is not None:
-        name = os.path.basename(path).removesuffix(".py")
-        with open(path, "rb") as file:
-            source = file.read()
-    elif _is_module_name(script):
+    if (path := _path_of(script)) is None and _is_module_name(script):
         return importlib.import_module(script)
-    if path is not None and getattr(sys.modules.get(name), "__file__", None) == path:
-        return sys.modules[name]
+    if path is not None:
+        name = Path(path).name.removesuffix(".py")
+        if getattr(sys.modules.get(name), "__file__", None) == path:
+            return sys.modules[name]
+    source = script.encode() if path is None else Path(path).read_bytes()
     module = types.ModuleType(name)
     module.__file__ = path
     sys.modules.setdefault(name, module)

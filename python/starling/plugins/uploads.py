@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import importlib
+import importlib.util
 import io
 import os
 import pickle
+import pkgutil
 import sys
 import tempfile
 import threading
@@ -14,6 +16,7 @@ import time
 import types
 import weakref
 from collections.abc import Callable, Collection, Iterable, Iterator
+from pathlib import Path
 from typing import Any, Final
 
 from starling._protocol import call_format
@@ -88,8 +91,7 @@ class UploadFile(_Upload):
             super().__init__(filepath, file.read(), load)
 
     def _write(self, staged: str, target: str) -> None:
-        with open(staged, "wb") as file:
-            file.write(self._data)
+        Path(staged).write_bytes(self._data)
         # Python considers cached bytecode valid if the source has the same size and mtime in seconds.
         with contextlib.suppress(FileNotFoundError):
             modified = max(time.time(), os.stat(target).st_mtime + 1)
@@ -97,7 +99,6 @@ class UploadFile(_Upload):
         os.replace(staged, target)
 
     def _modules(self, target: str) -> list[str]:
-        import pkgutil
         import zipfile
 
         stem, extension = os.path.splitext(self.filename)
@@ -220,8 +221,6 @@ def _file_of(module: object) -> str:
 
 def _reload(names: Iterable[str]) -> None:
     """Reimports these top-level modules. Old module objects that are still referenced receive the new members."""
-    import importlib.util
-
     names = list(filter(_can_reload, names))
     call_format.forget_functions()
     # Remove them all first, since they may import from each other.

@@ -123,7 +123,9 @@ def scheduler_options(values: Mapping[str, Any], default_port: int) -> NodeOptio
         options["--no-dashboard"] = True
     elif values["--dashboard-address"]:
         host, port = _split_address(values["--dashboard-address"].partition(",")[0])
-        options["--dashboard-address"] = addresses.unparse_host_port(host and _ip_of(host), _port(port or "8787"))
+        options["--dashboard-address"] = addresses.unparse_host_port(
+            host and addresses.ip_to_listen_on(host), _port(port or "8787")
+        )
     return options
 
 
@@ -222,15 +224,8 @@ def _interface(values: Mapping[str, Any], host: str) -> str | None:
 
 
 def _listen_address(host: str, port: int) -> str:
-    ip = _ip_of(host or _ANY_HOST)
+    ip = addresses.ip_to_listen_on(host or _ANY_HOST)
     return f"/ip{6 if ':' in ip else 4}/{ip}/tcp/{port}"
-
-
-def _ip_of(host: str) -> str:
-    try:
-        return addresses.ensure_ip(host)
-    except (OSError, UnicodeError) as error:
-        raise ValueError(f"the host {host!r} is unknown: give a name or IP address of this machine ({error})") from None
 
 
 def _memory_limit(limit: str) -> str | None:

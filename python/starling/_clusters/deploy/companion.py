@@ -56,11 +56,6 @@ def find_binary() -> str:
     return found
 
 
-def _is_stray_ticket(name: str, value: str) -> bool:
-    """True if a variable such as `DASK_SCHEDULER_ADDRESS` holds a ticket. The binary scrubs its own variable itself."""
-    return name != "STARLING_SECRET" and is_ticket(value)
-
-
 class Companion:
     """A running companion with its session."""
 
@@ -77,7 +72,8 @@ class Companion:
         command = [find_binary(), "client", "--fd", str(child_socket.fileno()), *arguments]
         # Other users can read the arguments, and the tasks of a local cluster inherit the environment.
         command += ["--join-from-stdin"] if ticket else []
-        inherited = {name: value for name, value in os.environ.items() if not _is_stray_ticket(name, value)}
+        # A variable such as `DASK_SCHEDULER_ADDRESS` may hold a ticket. The binary scrubs its own variable itself.
+        inherited = {name: it for name, it in os.environ.items() if name == "STARLING_SECRET" or not is_ticket(it)}
         if _has_started:
             inherited["STARLING_NO_BUILD_NOTE"] = "1"
         try:

@@ -10,6 +10,7 @@ import os
 import sys
 import threading
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Final, NamedTuple
 
 import cloudpickle
@@ -105,8 +106,7 @@ def _is_in_main_guard(script: str) -> bool:
             line = frame.f_lineno if frame.f_globals.get("__file__") == script else line
         frame = frame.f_back
     try:
-        with open(script, "rb") as file:
-            statements = ast.parse(file.read()).body
+        statements = ast.parse(Path(script).read_bytes()).body
     except (OSError, SyntaxError, ValueError):
         return False
     guards = ("__name__ == '__main__'", "'__main__' == __name__")

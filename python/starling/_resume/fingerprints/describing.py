@@ -12,7 +12,7 @@ from starling._core.keys import has_token
 from starling._core.session import Session
 from starling._core.task import Task as ClusterTask
 from starling._dask_compat import task_shapes
-from starling._dask_compat.flat_tasks import FlatTask, Kind, Pattern
+from starling._dask_compat.flat_tasks import FlatTask, Kind, Pattern, flatten_with_keys
 from starling._dask_compat.graphs import Alias, DataNode, GraphNode, Task, TaskRef
 from starling._dask_compat.lazy_tasks import ChainTask, LayerTask
 from starling._dask_compat.task_shapes import Shape
@@ -150,7 +150,7 @@ class Describer:
             return simple
         traits = Traits()
         try:
-            task, fused_nodes = task_shapes.flatten_with_keys(node)
+            task, fused_nodes = flatten_with_keys(node)
             local, inputs = self._describe_calls(task, traits)
         except (ValueError, RecursionError):
             traits.obstacle = "a task has a form that Starling does not know"

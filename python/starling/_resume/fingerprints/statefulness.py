@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dis
 import functools
 import importlib.util
@@ -10,6 +11,7 @@ import types
 from collections.abc import Iterator
 from typing import Any, Final
 
+from starling._code.name_uses import nested_code
 from starling._resume.observing.callers import is_users_file, is_users_module
 
 _CONSTANTS: Final = frozenset((type(None), bool, int, float, complex, str, bytes, range, type(...)))
@@ -53,10 +55,8 @@ def _gives_access_to_state(module: object) -> bool:
 def _variables_of(function: types.FunctionType) -> Iterator[Any]:
     yield from (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values(), *vars(function).values())
     for cell in function.__closure__ or ():
-        try:
+        with contextlib.suppress(ValueError):
             yield cell.cell_contents
-        except ValueError:
-            continue
     for instruction in _instructions(function.__code__):
         if instruction.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
             yield function.__globals__.get(instruction.argval)
@@ -82,7 +82,4 @@ def _stores(code: types.CodeType) -> bool:
 
 
 def _instructions(code: types.CodeType) -> Iterator[dis.Instruction]:
-    yield from dis.get_instructions(code)
-    for constant in code.co_consts:
-        if isinstance(constant, types.CodeType):
-            yield from _instructions(constant)
+    return (instruction for each in nested_code(code) for instruction in dis.get_instructions(each))

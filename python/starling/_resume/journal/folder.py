@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import stat
 from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
 from typing import Any, Final
 
 from starling.errors import ResumeError
@@ -69,8 +71,7 @@ class LocalFolder:
         """The contents of each file, or `None` if it cannot be read."""
         for name in names:
             try:
-                with open(self.path(name), "rb") as file:
-                    data = file.read()
+                data = Path(self.location, name).read_bytes()
             except OSError:
                 data = None
             yield data
@@ -177,11 +178,7 @@ class StoreFolder:
     def read_pieces(self, name: str, offset: int, lengths: Sequence[int]) -> list[bytearray]:
         with self._connect() as (store, prefix):
             data = memoryview(store.cat_file(f"{prefix}/{name}", start=offset, end=offset + sum(lengths)))
-        pieces = []
-        for length in lengths:
-            pieces.append(bytearray(data[:length]))
-            data = data[length:]
-        return pieces
+        return [bytearray(data[start:end]) for start, end in itertools.pairwise([0, *itertools.accumulate(lengths)])]
 
     def write(self, name: str, data: bytes, is_durable: bool = True) -> None:
         with self._connect() as (store, prefix):

@@ -7,6 +7,7 @@ import errno
 import os
 import time
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from starling._resume.journal.executions import Change, Execution, Operation
@@ -116,8 +117,7 @@ class WrittenFile:
     def _restore(self, change: Change) -> None:
         """Writes the small file that this change has replaced."""
         os.makedirs(os.path.dirname(self.path), exist_ok=True)
-        with open(temporary := f"{self.path}{_SUFFIX}", "wb") as file:
-            file.write(change.data or b"")
+        Path(temporary := f"{self.path}{_SUFFIX}").write_bytes(change.data or b"")
         os.chmod(temporary, change.number)
         os.utime(temporary, ns=(time.time_ns(), stamps.mtime_ns_in(change.before)))
         os.replace(temporary, self.path)
