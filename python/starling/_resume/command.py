@@ -13,7 +13,7 @@ from starling._core.client_base import ClientBase
 from starling._core.task_context import OBSERVE_VARIABLE
 from starling._resume.description import describe
 from starling._resume.journal_run import JournalRun, Options
-from starling._resume.program import Program
+from starling._resume.manifest import Program
 from starling._resume.summary import announce
 from starling.errors import ResumeError
 

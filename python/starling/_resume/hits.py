@@ -7,10 +7,13 @@ import itertools
 import os
 import pickle
 import sys
+import threading
+import weakref
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from starling._core import plain_results
+from starling._core.background_warnings import show_warning
 from starling._core.session import Session
 from starling._protocol import call_format
 from starling._protocol.failure_kinds import FailureKind, classify
@@ -31,6 +34,8 @@ _CALLS_PER_WORKER: Final = 4
 _VALUES_PER_CALL: Final = 2000
 _LOST_RECORD: Final = ""
 """Stands for the input that has changed if the record of a process's state is missing."""
+_CAN_SAVE: Final = "__import__('importlib.util').util.find_spec('starling._resume') is not None"
+_PROBE_SECONDS: Final = 30.0
 
 
 class Hits:
@@ -232,3 +237,39 @@ def _find_changed_output(execution: Execution, key: bytes, outputs: Sequence[Out
                 continue
         return each.name
     return None
+
+
+class OldWorkers:
+    """Finds the workers of an earlier release, which can neither save nor load results."""
+
+    def __init__(self) -> None:
+        self.are_present = False
+        self._lock = threading.Lock()
+        # The addresses of the workers that were asked.
+        self._sessions: weakref.WeakKeyDictionary[Session, set[str]] = weakref.WeakKeyDictionary()
+
+    def watch(self, session: Session) -> None:
+        """For a cluster whose workers may have another release."""
+        self._sessions.setdefault(session, set())
+
+    def check(self, session: Session) -> None:
+        """Asks the workers that have joined since the last call, and warns once."""
+        if (known := self._sessions.get(session)) is None or session.is_over:
+            return
+        with self._lock, contextlib.suppress(StarlingError, TimeoutError):
+            probes = {}
+            for worker in session.rpc("workers", _PROBE_SECONDS):
+                if worker["python"] == PYTHON and worker["address"] not in known:
+                    known.add(worker["address"])
+                    call = call_format.pickle_call(call_format.pickle_function(eval), (_CAN_SAVE, {}), {})
+                    probes[worker["name"]] = session.run_on("run", call, {"workers": [worker["address"]]})
+            for name, probe in probes.items():
+                probe.wait(_PROBE_SECONDS)
+                if probe.failure is None and plain_results.load(probe) is False and not self.are_present:
+                    self.are_present = True
+                    text = f"the worker {name!r} has an older release, and saves no results in the journal: upgrade it"
+                    show_warning(text)
+
+    def check_all(self) -> None:
+        for session in list(self._sessions):
+            self.check(session)

@@ -18,7 +18,7 @@ from starling._core.sizes import parse_bytes
 from starling._protocol.error_format import CONTROL_ESCAPES
 from starling._resume import target_notes
 from starling._resume.fingerprints.hashing import Facts, Hasher
-from starling._resume.hits import Hits
+from starling._resume.hits import Hits, OldWorkers
 from starling._resume.journal import contents, records
 from starling._resume.journal.contents import Contents
 from starling._resume.journal.executions import Change, Execution
@@ -26,11 +26,9 @@ from starling._resume.journal.folder import Folder, open_folder
 from starling._resume.journal.records import Kind, digest
 from starling._resume.journal.writer import OUTAGE, SYNC_SECONDS, Destination, Writer
 from starling._resume.lease import Lease
-from starling._resume.manifest import Manifest
+from starling._resume.manifest import Manifest, Program
 from starling._resume.observing import hooks, observer, stamps
 from starling._resume.observing.script import ScriptMemory
-from starling._resume.old_workers import OldWorkers
-from starling._resume.program import Program
 from starling._resume.summary import Summary, announce, counted, warn
 from starling._resume.undo.effects import Effects
 from starling._resume.undo.policy import UndoPolicy

@@ -58,7 +58,7 @@ class ResumeMethods(ClientBase):
             raise TypeError("resume_limit, resume_anyway and start_over need a journal: give resume=FOLDER")
         if location is None and (job is None or not job.belongs_to_process()):
             return
-        from starling._resume.dask_io import rule_tables
+        from starling._resume.dask_io.tracker import FileTracker
         from starling._resume.journal.folder import open_folder
         from starling._resume.journal_run import JournalRun, Options
 
@@ -66,7 +66,7 @@ class ResumeMethods(ClientBase):
             job = JournalRun(Options(location, limit, resume_anyway, start_over))
         assert job is not None
         if not job.has_client:
-            rule_tables.install(job)
+            job.files = FileTracker(job)
         self._job, job.has_client = job, True
         job.publish = functools.partial(_publish_summary, self._session)
         self._subscriptions.add(JOURNAL_TOPIC, job.handle_event)

@@ -7,7 +7,7 @@ import posixpath
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from starling._resume.dask_io import location
+from starling._resume.dask_io import location, read_rules, write_rules
 from starling._resume.dask_io.location import Location, Stamp, hidden_name, submission
 from starling._resume.dask_io.omitted_calls import OmittedCalls
 from starling._resume.dask_io.outputs import (
@@ -19,6 +19,7 @@ from starling._resume.dask_io.outputs import (
     dataset_id,
 )
 from starling._resume.dask_io.targets import Target, Targets
+from starling._resume.fingerprints import rules
 from starling._resume.summary import START_OVER, enumerate_files, overwritten_inputs, warn
 from starling.errors import ResumeError
 
@@ -30,7 +31,12 @@ _MANIFEST_FOLDER: Final = "manifests in "
 
 
 class FileTracker:
+    """It adds the rules for readers and writers, which use it, and so must exist before the job hashes anything."""
+
     def __init__(self, job: JournalRun) -> None:
+        rules.CALL_RULES.update(read_rules.CALL_RULES | write_rules.CALL_RULES)
+        rules.OBJECT_RULES.update(read_rules.OBJECT_RULES)
+        rules.OBSTACLES.update(read_rules.OBSTACLES)
         self._job, self.targets = job, Targets(job)
         self.omitted_calls = OmittedCalls(job, self.targets)
         self.last_input = ""

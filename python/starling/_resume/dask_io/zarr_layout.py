@@ -11,10 +11,10 @@ import sys
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from starling._resume.dask_io import obstore_files
 from starling._resume.dask_io.location import Location
 
 METADATA_FILES: Final = frozenset(("zarr.json", ".zarray", ".zattrs", ".zgroup", ".zmetadata"))
+_OBSTORE_PROTOCOLS: Final = {"S3Store": "s3", "GCSStore": "gs", "AzureStore": "abfs"}
 
 
 class Chunks(NamedTuple):
@@ -57,7 +57,7 @@ def locate_store(store: Any, storage_options: Mapping[str, Any] | None = None) -
         case "DirectoryStore":
             return Location.of(store.path)
         case "ObjectStore":
-            return obstore_files.locate(store.store, store.read_only)
+            return _locate_obstore(store.store, store.read_only)
     return None
 
 
@@ -116,3 +116,36 @@ def _read_array_metadata(array: Location) -> tuple[Location, dict[str, Any]] | N
         if (content := file.read()) and "shape" in (metadata := json.loads(content)):
             return file, metadata
     return None
+
+
+def _locate_obstore(store: Any, is_read_only: bool) -> Location | None:
+    """None if the store cannot be listed, or is remote and may be written."""
+    kind = type(store).__name__
+    if kind == "LocalStore":
+        return Location.of(store.prefix or "/")
+    if kind not in _OBSTORE_PROTOCOLS or not is_read_only:
+        return None
+    bucket = store.config.get("bucket") or store.config.get("container_name")
+    root = f"{bucket}/{store.prefix or ''}".rstrip("/")
+    return Location(root, _ObstoreFiles(store, _OBSTORE_PROTOCOLS[kind], root))
+
+
+class _ObstoreFiles:
+    """The methods of fsspec by which a `Location` is stamped."""
+
+    def __init__(self, store: Any, protocol: str, root: str) -> None:
+        self._store, self.protocol, self._root = store, protocol, f"{root}/"
+
+    def invalidate_cache(self, path: str | None = None) -> None:
+        """Nothing is cached."""
+
+    def info(self, path: str) -> dict[str, Any]:
+        return _describe_object(self._store.head(path.removeprefix(self._root)))
+
+    def find(self, path: str, detail: bool) -> dict[str, dict[str, Any]]:
+        objects = self._store.list(f"{path}/".removeprefix(self._root) or None).collect()
+        return {self._root + it["path"]: _describe_object(it) for it in objects}
+
+
+def _describe_object(metadata: Any) -> dict[str, Any]:
+    return {"type": "file", "size": metadata["size"], "etag": metadata["e_tag"], "mtime": metadata["last_modified"]}

@@ -1,6 +1,6 @@
 """What is known about the functions and objects of libraries: which read, which write, and which must always run.
 
-All tables are keyed by :func:`name_of`. `dask_io/rule_tables.py` adds the rules for readers and writers to them.
+All tables are keyed by :func:`name_of`. `dask_io/tracker.py` adds the rules for readers and writers to them.
 """
 
 from __future__ import annotations
