@@ -3,7 +3,6 @@
 `table.py` and `options.py` classify them, `config.py` reads the user's values, and `nodes.py` translates these.
 """
 
-
 from starling._core.lazy_exports import lazy_exports
 from starling._settings.config import export
 
