@@ -24,11 +24,9 @@ if TYPE_CHECKING:
     from starling._dask_compat.meta_cache import MetaCache
     from starling.client import Client
 
-_is_planned: Final = ContextVar("is_planned", default=False)
-"""True inside a computation that is already planned, so that nested ones, such as a sort's sampling, are not
-intercepted."""
 _metas: Final[ContextVar[MetaCache | None]] = ContextVar("metas", default=None)
-"""Set inside a planned computation."""
+"""Set inside a computation that is already planned, so that nested ones, such as a sort's sampling, are not
+intercepted."""
 _TASK_HOOKS: Final = (
     ("lower_reduction", "task_faults.lower_numbered_keys"),
     ("lower_reduction", "task_order.lower_reduction"),
@@ -142,7 +140,7 @@ def _attach_seed(defaults: dict[str, Any]) -> None:
 def _narrows_reads() -> bool:
     from starling._frames.settings import engine_status
 
-    return _is_planned.get() and not engine_status()
+    return _metas.get() is not None and not engine_status()
 
 
 def _adjusts_tasks() -> bool:
@@ -242,7 +240,7 @@ def _can_wait(client: Client | None) -> bool:
 
 def _should_intercept(collections: list[Any]) -> bool:
     frame = frame_class()
-    if _is_planned.get() or not collections or not all(isinstance(each, frame) for each in collections):
+    if _metas.get() is not None or not collections or not all(isinstance(each, frame) for each in collections):
         return False
     # Only tasks record their files in a journal.
     if any(type(each.expr).__name__ == "ToParquet" for each in collections) and find_resumable_client():
@@ -265,9 +263,8 @@ def _mark_planned(roots: Iterable[Any] = ()) -> Iterator[None]:
     metas = MetaCache()
     for expr in walk(roots):
         metas.remember(expr)
-    token, metas_token = _is_planned.set(True), _metas.set(metas)
+    token = _metas.set(metas)
     try:
         yield
     finally:
-        _metas.reset(metas_token)
-        _is_planned.reset(token)
+        _metas.reset(token)

@@ -214,3 +214,13 @@ def test_a_join_hashes_all_of_its_keys(rows, monkeypatch, is_filtered):
     check((joined[joined.n_x == joined.n_y] if is_filtered else joined).n_x.sum())
     assert joins
     assert all("HashJoinExec" in line and "filter=" not in line for line in joins), joins
+
+
+@pytest.mark.parametrize("columns", ["t", ["t", "x"]], ids=str)
+def test_the_deviation_of_times_is_exactly_that_of_tasks(rows, columns):
+    deviation = rows[columns].std()
+    assert "the variance of times" in starling.explain(deviation)
+    with dask.config.set({"starling.native": "on"}):
+        found = deviation.compute()
+    with dask.config.set(TASKS):
+        assert strict_difference(found, deviation.compute()) is None

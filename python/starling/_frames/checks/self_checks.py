@@ -57,26 +57,25 @@ def is_probing() -> bool:
     return bool(_running.get())
 
 
-@contextlib.contextmanager
-def assuming_wrappers() -> Iterator[None]:
+def assuming_wrappers() -> contextlib.AbstractContextManager[None]:
     """Skips the probes of patched methods, for planning without a client. The patches are active only while one is
     open."""
-    token = _assumes_wrappers.set(True)
-    try:
-        yield
-    finally:
-        _assumes_wrappers.reset(token)
+    return _setting(_assumes_wrappers, True)
+
+
+def postponing(names: list[str]) -> contextlib.AbstractContextManager[None]:
+    """Assumes that the probes which have not run yet will pass, and appends them to `names`. The caller must run them
+    before it relies on a translation."""
+    return _setting(_postponed, names)
 
 
 @contextlib.contextmanager
-def postponing(names: list[str]) -> Iterator[None]:
-    """Assumes that the probes which have not run yet will pass, and appends them to `names`. The caller must run them
-    before it relies on a translation."""
-    token = _postponed.set(names)
+def _setting(variable: ContextVar[Any], value: object) -> Iterator[None]:
+    token = variable.set(value)
     try:
         yield
     finally:
-        _postponed.reset(token)
+        variable.reset(token)
 
 
 class _MatchesWhileProbing(type):
@@ -90,19 +89,17 @@ class _ProbeWarning(Warning, metaclass=_MatchesWhileProbing):
 
 @contextlib.contextmanager
 def probing(name: str) -> Iterator[None]:
-    token = _running.set(_running.get() | {name})
     # `catch_warnings` would silence all threads, and permanently if two of them overlap.
     filters: Any = warnings.filters
     ignore = ("ignore", None, _ProbeWarning, None, 0)
     filters.insert(0, ignore)
     try:
-        with np.errstate(all="ignore"):
+        with _setting(_running, _running.get() | {name}), np.errstate(all="ignore"):
             yield
     finally:
         # Another thread may have reset the filters.
         with contextlib.suppress(ValueError):
             filters.remove(ignore)
-        _running.reset(token)
 
 
 def _run_probe(name: str, probe: Probe) -> str | None:

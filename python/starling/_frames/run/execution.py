@@ -20,7 +20,6 @@ from starling._frames.run.outcomes import Done, PlanOutdated, Replan, ReplanReas
 from starling._frames.run.source_checks import SourcePartitions, category_queries, check_categories, check_dtypes
 from starling._frames.run.step_execution import StageRun, stage_runs
 from starling._frames.translate.hash_check import check_hash
-from starling._frames.translate.partitioning import HASH_FUNCTION
 from starling._frames.translate.sql import Statement, names_in
 from starling._frames.translate.translator import FileTable, TaskTable
 from starling._frames.write.broadcast_writing import BroadcastWritePlan, run_broadcast_write
@@ -89,8 +88,7 @@ class PlanRun:
     def _store_tables(self, selects: list[str]) -> list[Statement]:
         """Submits the sources, and stores the tables that these queries read. Returns their statements."""
         shared, queries, stages = self._statements(selects)
-        if any(f"{HASH_FUNCTION}(" in statement.sql for statement in (*shared, *queries)):
-            check_hash(self._client)
+        check_hash(self._client, (statement.sql for statement in (*shared, *queries)))
         names = self.names = names_in(_pending([*shared, *queries], stages))
         translator = self._plan.translator
         self._submit_reads(names | names_in(statement for _, statement in category_queries(translator, names)))

@@ -51,18 +51,16 @@ class FileInspector:
         return self._results[key]
 
     def can_run_tasks(self) -> bool:
-        return self._client is None or _can_run_tasks(self._client)
+        """False if tasks would wait for a worker with this version of Python, which queries do not need."""
+        version, client = [str(number) for number in sys.version_info[:2]], self._client
+        return client is None or any(
+            str(it.get("python")).split(".")[:2] == version for it in client._select_workers(None)
+        )
 
     def _call_on_workers(self, function: Callable[..., Any], calls: Sequence[tuple[Any, ...]]) -> list[Any] | None:
         client = self._client
-        if client is None or sum(len(call[0]) for call in calls) <= CLIENT_FILES_MAX or not _can_run_tasks(client):
+        if client is None or sum(len(call[0]) for call in calls) <= CLIENT_FILES_MAX or not self.can_run_tasks():
             return None
         futures = [client.submit(function, *call, pure=False, priority=_PRIORITY) for call in calls]
         # Workers that run only queries may lack a package.
         return [None if future.exception() else future.result() for future in futures]
-
-
-def _can_run_tasks(client: Client) -> bool:
-    """False if tasks would wait for a worker with this version of Python, which queries do not need."""
-    version = [str(number) for number in sys.version_info[:2]]
-    return any(str(worker.get("python")).split(".")[:2] == version for worker in client._select_workers(None))

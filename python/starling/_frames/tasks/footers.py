@@ -63,7 +63,7 @@ def read_footers(inspector: FileInspector, paths: Sequence[str]) -> Footers:
     for index, (chunk, key) in enumerate(zip(chunks, keys, strict=True)):
         # The inspector keeps the completed result, which the cache may lose before the next translation.
         version, summary = results[index] = results[index][0], results[index][1] or cached[index][1]
-        _remember(key, version, summary)
+        _remember(_cache, key, (version, summary) if version else None)
         schemas, has_nulls, may_have_nat, count_from_zero, extension_dtypes = summary
         footers.extension_dtypes |= extension_dtypes
         footers.schemas.update({first + number: types for number, types in schemas.items()})
@@ -85,20 +85,18 @@ def sample_nulls(version: str, open_file: Callable[[str], Any], paths: Sequence[
         for group in map(metadata.row_group, range(metadata.num_row_groups)):
             columns = map(group.column, range(group.num_columns))
             names |= {it.path_in_schema for it in columns if getattr(it.statistics, "null_count", None)}
-    with _cache_lock:
-        _sampled_nulls[version] = frozenset(names)
-        if len(_sampled_nulls) > _CACHE_LENGTH_MAX:
-            _sampled_nulls.popitem(last=False)
+    _remember(_sampled_nulls, version, frozenset(names))
     return frozenset(names)
 
 
-def _remember(key: bytes, version: bytes | None, summary: _Summary) -> None:
+def _remember(cache: OrderedDict[Any, Any], key: object, value: object) -> None:
+    """None removes the entry."""
     with _cache_lock:
-        _cache.pop(key, None)
-        if version:
-            _cache[key] = version, summary
-        if len(_cache) > _CACHE_LENGTH_MAX:
-            _cache.popitem(last=False)
+        cache.pop(key, None)
+        if value is not None:
+            cache[key] = value
+        if len(cache) > _CACHE_LENGTH_MAX:
+            cache.popitem(last=False)
 
 
 @PortableFunction

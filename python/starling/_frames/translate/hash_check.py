@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime
 import weakref
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
@@ -12,7 +13,7 @@ import pandas as pd
 from starling._dask_compat.expressions import AssignPartitioningIndex
 from starling._frames.checks import pandas_quirks
 from starling._frames.translate.column import Column, cast_to, literal, require_column
-from starling._frames.translate.partitioning import hash_partition
+from starling._frames.translate.partitioning import HASH_FUNCTION, hash_partition
 from starling._frames.translate.sql import Statement
 from starling._sql.arrow_exchange import fetch_rows
 from starling.errors import NativeError
@@ -26,9 +27,9 @@ _FLOAT_KEYS: Final = () if pandas_quirks.HASHES_BITS_OF_FLOATS else (-0.0, np.na
 _checked: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 
 
-def check_hash(client: Client) -> None:
-    """Raises `NativeError` on a mismatch. Runs one query per client."""
-    if client in _checked:
+def check_hash(client: Client, texts: Iterable[str]) -> None:
+    """Raises `NativeError` on a mismatch, if some of this SQL has the hash. Runs one query per client."""
+    if client in _checked or not any(f"{HASH_FUNCTION}(" in text for text in texts):
         return
     columns = list(map(literal, _KEYS + _FLOAT_KEYS))
     columns += [

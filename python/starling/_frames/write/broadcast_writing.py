@@ -11,11 +11,11 @@ from starling._dask_compat.expressions import fusion_buckets
 from starling._frames.decline import Decline, require
 from starling._frames.expressions import Expr, operation_of, walk
 from starling._frames.translate.hash_check import check_hash
-from starling._frames.translate.partitioning import HASH_FUNCTION
 from starling._frames.translate.sql import Statement, names_in
 from starling._frames.translate.translator import FileTable, Translator
-from starling._frames.write.join_writing import JoinWritePlan, file_select
+from starling._frames.write.join_writing import JoinWritePlan
 from starling._frames.write.writing import (
+    file_select,
     require_fixed_dtypes,
     select_files,
     temporary_folder,
@@ -68,8 +68,7 @@ def plan_broadcast_write(translate: Translator, expr: Expr) -> BroadcastWritePla
 def run_broadcast_write(
     client: Client, write: BroadcastWritePlan, submit_tables: Callable[[set[str]], dict[str, Any]]
 ) -> None:
-    if any(f"{HASH_FUNCTION}(" in item.sql for item in (write.statement, *write.small_inputs)):
-        check_hash(client)
+    check_hash(client, (item.sql for item in (write.statement, *write.small_inputs)))
     tables = submit_tables(write.used_names)
 
     def tables_of(statement: Statement) -> dict[str, Any]:

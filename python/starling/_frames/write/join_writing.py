@@ -5,21 +5,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
-
-import pyarrow as pa
+from typing import TYPE_CHECKING, Any
 
 from starling._frames.decline import Decline, require
-from starling._frames.dtypes import FLOAT64, Dtype, arrow_type, labels_of, normalize_type
 from starling._frames.expressions import Expr
-from starling._frames.translate.column import Column, require_column
-from starling._frames.translate.frame import Frame
+from starling._frames.translate.column import require_column
 from starling._frames.translate.hash_check import check_hash
 from starling._frames.translate.sql import Statement, names_in
 from starling._frames.translate.translator import FileTable, PythonTable, TaskTable, Translator
 from starling._frames.write.writing import (
     WriteTarget,
-    file_column,
+    file_select,
     require_fixed_dtypes,
     temporary_folder,
     write_target,
@@ -28,8 +24,6 @@ from starling._sql.arrow_exchange import JoinInput, Partitions, write_join
 
 if TYPE_CHECKING:
     from starling.client import Client
-
-_EXACT_FLOAT_MAX: Final = 2**53
 
 
 @dataclass(frozen=True)
@@ -64,27 +58,9 @@ def plan_join_write(translate: Translator, expr: Expr) -> JoinWritePlan:
     return JoinWritePlan(expr, statement, inputs, tables, names, target, target.file_names(frame.npartitions))
 
 
-def file_select(frame: Frame, meta: Any, target: WriteTarget, *more_outputs: str) -> str:
-    """The `SELECT` of the files' columns from the rows of a join, without an order."""
-    columns = dict(zip(labels_of(meta), frame.columns, strict=True))
-    outputs = [_file_column(require_column(columns[it.name]), meta.dtypes[it.name], it.type) for it in target.schema]
-    named = (f"{text} AS out{i}" for i, text in enumerate([*outputs, *more_outputs]))
-    return f"SELECT {', '.join(named)} {frame.from_clause()}"
-
-
-def _file_column(column: Column, dtype: Dtype, file_type: pa.DataType) -> str:
-    """Integers of an outer join are floats in the partitions with a gap, but all files have the type of the `meta`."""
-    integers = column.null_indicator
-    is_number = pa.types.is_signed_integer(file_type) or file_type == arrow_type(FLOAT64)
-    if not (integers and is_number and normalize_type(file_type) == arrow_type(dtype)):
-        return file_column(column, dtype, file_type)
-    # pandas would round a larger integer, so it fails the query.
-    return f"({integers} / CAST({integers} BETWEEN {-_EXACT_FLOAT_MAX} AND {_EXACT_FLOAT_MAX} AS BIGINT))"
-
-
 def run_join_write(client: Client, write: JoinWritePlan, submit_tables: Callable[[set[str]], dict[str, Any]]) -> None:
     target = write.target
-    check_hash(client)
+    check_hash(client, (item.partition for item in write.inputs.values()))
     with temporary_folder(target.folder, write.names) as folder:
         tables = submit_tables(write.used_names)
         for table in tables.values():

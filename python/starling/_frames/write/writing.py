@@ -19,9 +19,10 @@ from fsspec.implementations.local import LocalFileSystem
 from starling._dask_compat.expressions import fusion_buckets
 from starling._dask_compat.frames import ArrowDatasetEngine, hidden_folder
 from starling._frames.decline import Code, Decline, Reason, require
-from starling._frames.dtypes import Dtype, Kind, arrow_type, labels_of, normalize_type, same_dtype
+from starling._frames.dtypes import FLOAT64, Dtype, Kind, arrow_type, labels_of, normalize_type, same_dtype
 from starling._frames.expressions import Expr, operation_of, options_of, walk
 from starling._frames.translate.column import Column, require_column
+from starling._frames.translate.frame import Frame
 from starling._frames.translate.sql import Statement
 from starling._frames.translate.translator import FileTable, Translator
 from starling._sql.arrow_exchange import CsvFiles, NumberedFiles, receive_rows, start_write
@@ -39,6 +40,7 @@ Query: TypeAlias = tuple[str, dict[str, Any]]
 _COMPRESSIONS: Final = {"none": "uncompressed", "snappy": "snappy", "zstd": "zstd(1)", "gzip": "gzip(9)"}
 """With pyarrow's default compression levels."""
 _OPTIONS: Final = {"compression", "custom_metadata", "schema", "index_cols"}
+_EXACT_FLOAT_MAX: Final = 2**53
 _QUERIES_PER_THREAD: Final = 2
 """Limits concurrency, since each file's rows are buffered in memory until they are written."""
 _REFUSALS_MAX: Final = 2
@@ -105,13 +107,10 @@ def write_target(translate: Translator, expr: Expr) -> WriteTarget:
 
 def plan_write(translate: Translator, expr: Expr) -> WritePlan:
     """Declines unless the engine can write the same files as the tasks of this `ToParquet`."""
-    target, frame, meta = write_target(translate, expr), translate(expr.frame), expr.frame._meta
+    target, frame = write_target(translate, expr), translate(expr.frame)
     origin = next(item for item in walk([expr]) if item._name == frame.origin)
     require(not origin.dependencies(), "to_parquet of rows from several files")
-    columns = dict(zip(labels_of(meta), frame.columns, strict=True))
-    outputs = [file_column(require_column(columns[it.name]), meta.dtypes[it.name], it.type) for it in target.schema]
-    select = f"SELECT {', '.join(f'{it} AS out{i}' for i, it in enumerate(outputs))} {frame.from_clause()}"
-    shared, (statement,) = translate.ctes.statements([select])
+    shared, (statement,) = translate.ctes.statements([file_select(frame, expr.frame._meta, target)])
     scans = [name for name, count in statement.names.items() if name in translate.tables for _ in range(min(count, 2))]
     require(len(scans) == 1 and not shared, "to_parquet of rows from several files")
     require_fixed_dtypes(translate, statement.names)
@@ -146,11 +145,23 @@ def _file_schema(meta: Any, schema: Any, index: list[str]) -> pa.Schema:
         raise Decline(Reason("to_parquet with this schema", Code.WRITE_SCHEMA)) from None
 
 
-def file_column(column: Column, dtype: Dtype, file_type: pa.DataType) -> str:
-    is_supported = column.kind is not Kind.CATEGORY and normalize_type(file_type) == arrow_type(
-        column.dtype
-    ) != pa.timestamp("s")
-    require(is_supported and same_dtype(column.dtype, dtype), f"writing {column.dtype} as {file_type}")
+def file_select(frame: Frame, meta: Any, target: WriteTarget, *more_outputs: str) -> str:
+    """The `SELECT` of the files' columns, without an order."""
+    columns = dict(zip(labels_of(meta), frame.columns, strict=True))
+    outputs = [_file_column(require_column(columns[it.name]), meta.dtypes[it.name], it.type) for it in target.schema]
+    named = (f"{text} AS out{i}" for i, text in enumerate([*outputs, *more_outputs]))
+    return f"SELECT {', '.join(named)} {frame.from_clause()}"
+
+
+def _file_column(column: Column, dtype: Dtype, file_type: pa.DataType) -> str:
+    """Integers of an outer join are floats in the partitions with a gap, but all files have the type of the `meta`."""
+    is_number = pa.types.is_signed_integer(file_type) or file_type == arrow_type(FLOAT64)
+    if (integers := column.null_indicator) and is_number and normalize_type(file_type) == arrow_type(dtype):
+        # pandas would round a larger integer, so it fails the query.
+        return f"({integers} / CAST({integers} BETWEEN {-_EXACT_FLOAT_MAX} AND {_EXACT_FLOAT_MAX} AS BIGINT))"
+    has_type = normalize_type(file_type) == arrow_type(column.dtype) != pa.timestamp("s")
+    is_supported = has_type and column.kind is not Kind.CATEGORY and same_dtype(column.dtype, dtype)
+    require(is_supported, f"writing {column.dtype} as {file_type}")
     # A cast would interpret naive timestamps as local time.
     return f"arrow_cast({column.sql}, 'Int64')" if column.kind is Kind.TIMESTAMP else column.without_nan
 

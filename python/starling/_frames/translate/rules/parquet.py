@@ -91,7 +91,7 @@ class _Dataset:
             return UnsupportedColumn("a column whose dtype in pandas differs between files", has_no_fallback=True)
         zones = {getattr(item, "tz", None) for item in stored_types}
         require(len(zones) == 1, "a column with different time zones")
-        if self._may_have_nat(name):
+        if name in self.footers.may_have_nat:
             return Column(cast_to(f"nullif(arrow_cast({column.sql}, 'Int64'), {NAT + 1} - 1)", dtype), dtype)
         if column.kind is Kind.TIMESTAMP and not (is_numpy(dtype) and arrow_type(dtype).unit != "s"):
             return replace(column, sql=cast_to(column.sql, dtype))
@@ -102,9 +102,6 @@ class _Dataset:
         if not is_float:
             return UnsupportedColumn(f"{dtype} that may have nulls", has_no_fallback=True)
         return Column(cast_to(column.sql, FLOAT64), FLOAT64)
-
-    def _may_have_nat(self, name: str) -> bool:
-        return name in self.footers.may_have_nat
 
     def _partition_column(self, name: str, column: Column) -> Column:
         fragments = {fragment.path: fragment.partition_expression for fragment in self.info.dataset.get_fragments()}
@@ -141,7 +138,7 @@ class _Dataset:
     def _test(self, name: str, comparison: str, value: Any) -> str:
         meta = self.info.meta
         require(name in meta.columns and comparison in (*_FILTERS, "in"), "these filters")
-        require(not self._may_have_nat(name), "a filter on times that may be NaT, which is a time for pyarrow")
+        require(name not in self.footers.may_have_nat, "a filter on times that may be NaT, which is a time for pyarrow")
         column = require_column(self.column(name, meta.dtypes[name]))
         if comparison == "in":
             condition = operators.is_in(value, column).condition

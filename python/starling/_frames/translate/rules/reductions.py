@@ -9,7 +9,7 @@ import numpy as np
 
 from starling._frames.decline import Code, Reason, require
 from starling._frames.dtypes import INT64, Kind, is_numpy, kind_of
-from starling._frames.expressions import REDUCTIONS, Expr, operation_of, options_of
+from starling._frames.expressions import REDUCTIONS, Expr, operation_of, options_of, walk
 from starling._frames.translate import sql
 from starling._frames.translate.aggregate_functions import (
     ROW_COUNT,
@@ -32,6 +32,8 @@ def reduce_to_row(translate: Translator, expr: Expr) -> Frame:
     options, frame, name = options_of(expr), translate.input(expr.frame), operation_of(expr).lower()
     is_supported = options.get("skipna", True) and options.get("axis", 0) == 0 and options.get("ddof", 1) in (0, 1)
     require(is_supported, "a reduction with skipna, axis or ddof")
+    # Dask turns the root of this variance into a duration, which shows the rounding errors as nanoseconds.
+    require(name != "var" or not any(map(_converts_times, walk([expr.frame]))), "the variance of times")
     if expr.frame.ndim == 1:
         columns = [require_column(frame.columns[0])]
     else:
@@ -51,6 +53,10 @@ def reduce_to_row(translate: Translator, expr: Expr) -> Frame:
         is_nondeterministic=has_rounding_error(values),
         is_reduction=True,
     )
+
+
+def _converts_times(expr: Expr) -> bool:
+    return operation_of(expr) == "AsType" and expr.ndim == 1 and expr.frame._meta.dtype.kind in "mM"
 
 
 def reduced_labels(expr: Expr) -> Any:
