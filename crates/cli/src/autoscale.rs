@@ -92,7 +92,7 @@ pub(super) fn autoscale(options: &AutoscaleOptions) -> Result<(), CliError> {
         return Err(CliError::MinimumAboveMaximum);
     }
     block_on(async {
-        let cluster = connect_as(&options.connection, Some("autoscale".to_owned())).await?;
+        let cluster = connect_as(&options.connection, Some("autoscale".to_owned()), None).await?;
         cluster.mesh().access().require(Access::Client, "scaling a cluster")?;
         let mut stop_signals = StopSignals::listen()?;
         let mut launcher = Launcher::new(options, InheritedSecret::of(cluster.mesh()));

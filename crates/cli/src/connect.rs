@@ -56,13 +56,18 @@ pub(super) fn retire(options: &RetireOptions) -> Result<(), CliError> {
 
 /// Connects to the cluster that the options or the configuration file name.
 pub(super) async fn connect(options: &ConnectionOptions) -> Result<Cluster, CliError> {
-    connect_as(options, None).await
+    connect_as(options, None, None).await
 }
 
-/// Connects as [`connect`] does, and gives the client's job a name.
-pub(super) async fn connect_as(options: &ConnectionOptions, name: Option<String>) -> Result<Cluster, CliError> {
+/// Connects as [`connect`] does, and gives the client's job a name. `patience` replaces the time for which it
+/// looks for a lost scheduler.
+pub(super) async fn connect_as(
+    options: &ConnectionOptions,
+    name: Option<String>,
+    patience: Option<Duration>,
+) -> Result<Cluster, CliError> {
     let (addrs, options) = resolve_connection(options, scheduler_file::WAIT_TIMEOUT).await?;
-    Ok(Cluster::connect_any(&parse_addrs(&addrs)?, ConnectOptions { name, ..options }).await?)
+    Ok(Cluster::connect_any(&parse_addrs(&addrs)?, ConnectOptions { name, patience, ..options }).await?)
 }
 
 /// Resolves the cluster's addresses (at least one) and connection options from the command line and the configuration

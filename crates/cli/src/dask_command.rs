@@ -24,7 +24,7 @@ use super::{CliError, eprint_line, help, print_text};
 const LAUNCH_SCRIPT: &str = "\
 try: from starling.launch import run
 except ImportError as error: sys.exit(f'error: {sys.executable} cannot run this command: {error}: install the \
-package starling-cluster there, or give --python PATH')
+Python package of Starling there, or give --python PATH')
 run()";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -35,7 +35,7 @@ const SILENT_WAIT: Duration = Duration::from_secs(5);
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(super) struct DaskArguments {
-    /// Dask's options, and those of a node. --help lists them if Python has the package starling.
+    /// Dask's options, and those of a node. --help lists them if Python has Starling's package.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<OsString>,
 }

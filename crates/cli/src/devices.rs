@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
 use clap::Args;
 use starling_core::allocation::{GPU, declare_devices};
@@ -58,7 +59,7 @@ impl DeviceOptions {
     /// The ids of the declared devices. `default` is the value in the configuration file.
     pub(super) fn resolve(&self, default: Option<&str>) -> Result<Vec<String>, DeviceError> {
         let Some(text) = self.devices.as_deref().or(default) else { return Ok(Vec::new()) };
-        let ids = resolve(text, Grant::read(|name| std::env::var(name).ok()), || count_devices(Path::new("/")))?;
+        let ids = resolve(text, Grant::read(|name| std::env::var(name).ok()), || find_devices(Path::new("/")))?;
         Ok(match self.device_share {
             Some((index, count)) => share(&ids, index, count).to_vec(),
             None => ids,
@@ -96,12 +97,12 @@ fn parse_share(text: &str) -> Result<(usize, usize), String> {
     share.filter(|(index, count)| index < count).ok_or_else(|| "write it as 0/2 or 1/2".to_owned())
 }
 
-fn resolve(text: &str, grant: Option<Grant>, count: impl FnOnce() -> usize) -> Result<Vec<String>, DeviceError> {
+fn resolve(text: &str, grant: Option<Grant>, find: impl FnOnce() -> Vec<String>) -> Result<Vec<String>, DeviceError> {
     let is_auto = text == "auto";
     let ids = match &grant {
         Some(grant) if is_auto && grant.ids.is_empty() => return Err(DeviceError::EmptyGrant(grant.variable)),
         Some(grant) if is_auto => grant.ids.clone(),
-        None if is_auto => (0..count()).map(|index| index.to_string()).collect(),
+        None if is_auto => find(),
         _ => text
             .split(',')
             .map(|id| parse_id(id).ok_or_else(|| DeviceError::InvalidId(id.to_owned())))
@@ -152,6 +153,33 @@ impl Grant {
     }
 }
 
+/// The ids of the devices in the file system at `root`. Only `nvidia-smi` knows those of MIG instances.
+fn find_devices(root: &Path) -> Vec<String> {
+    let listing = has_mig_instances(root).then(|| Command::new("nvidia-smi").arg("-L").stdin(Stdio::null()).output());
+    match listing.and_then(Result::ok).map(|output| parse_listing(&String::from_utf8_lossy(&output.stdout))) {
+        Some(ids) if !ids.is_empty() => ids,
+        _ => (0..count_devices(root)).map(|index| index.to_string()).collect(),
+    }
+}
+
+fn has_mig_instances(root: &Path) -> bool {
+    let entries = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten();
+    entries(root.join("proc/driver/nvidia/capabilities"))
+        .flat_map(|card| entries(card.path().join("mig")))
+        .any(|entry| entry.file_name().as_encoded_bytes().starts_with(b"gi"))
+}
+
+/// The UUIDs in the output of `nvidia-smi -L`. The MIG instances that follow a card replace it.
+fn parse_listing(listing: &str) -> Vec<String> {
+    let uuid_of = |line: &str| parse_id(line.split_once("(UUID: ")?.1.trim_end().strip_suffix(')')?);
+    let mut ids: Vec<String> = Vec::new();
+    for id in listing.lines().filter_map(uuid_of) {
+        ids.pop_if(|last| last.starts_with("GPU-") && id.starts_with("MIG-"));
+        ids.push(id);
+    }
+    ids
+}
+
 /// The number of GPUs that this process may open, in the file system at `root`. A cgroup may deny others.
 fn count_devices(root: &Path) -> usize {
     let entries = |folder: &str| fs::read_dir(root.join(folder)).into_iter().flatten().flatten();
@@ -179,7 +207,7 @@ mod tests {
             let mut pairs = variables.iter().filter_map(|variable| variable.split_once('='));
             pairs.find(|(prefix, _)| name.starts_with(prefix)).map(|(_, value)| value.to_owned())
         };
-        resolve(text, Grant::read(value), || 2).map(|ids| ids.join(","))
+        resolve(text, Grant::read(value), || vec!["0".to_owned(), "1".to_owned()]).map(|ids| ids.join(","))
     }
 
     #[test]
@@ -200,7 +228,7 @@ mod tests {
         for variables in [&["CUDA="][..], &["CUDA=NoDevFiles"], &["CUDA=", "ROCR=0"], &["CUDA=0", "ROCR="]] {
             assert!(matches!(devices("auto", variables), Err(DeviceError::EmptyGrant(_))), "{variables:?}");
         }
-        assert_eq!(resolve("auto", None, || 0), Err(DeviceError::NotFound));
+        assert_eq!(resolve("auto", None, Vec::new), Err(DeviceError::NotFound));
     }
 
     #[test]
@@ -239,5 +267,16 @@ mod tests {
             write(format!("dev/{name}"), "");
         }
         assert_eq!(count_devices(root.path()), 2);
+        write("proc/driver/nvidia/capabilities/mig/config".to_owned(), "");
+        assert!(!has_mig_instances(root.path()));
+        write("proc/driver/nvidia/capabilities/gpu0/mig/gi1/access".to_owned(), "");
+        assert!(has_mig_instances(root.path()));
+    }
+
+    #[test]
+    fn mig_instances_replace_their_card() {
+        let listing = "GPU 0: NVIDIA A100 (UUID: GPU-a0)\n  MIG 3g.20gb     Device  0: (UUID: MIG-b1)\n  \
+                       MIG 1g.5gb      Device  1: (UUID: MIG-b2)\nGPU 1: NVIDIA T4 (UUID: GPU-c3)\nNo more.\n";
+        assert_eq!(parse_listing(listing), ["MIG-b1", "MIG-b2", "GPU-c3"]);
     }
 }

@@ -85,7 +85,7 @@ pub(super) struct NodeOptions {
     #[command(flatten)]
     devices: DeviceOptions,
 
-    /// The Python interpreter that runs Python tasks, in processes of their own. It needs the package starling. The
+    /// The Python interpreter that runs Python tasks, in processes of their own. It needs Starling's package. The
     /// default is the one that `starling` was installed for, and otherwise none.
     #[arg(long, value_name = "PATH")]
     python: Option<PathBuf>,

@@ -45,7 +45,7 @@ pub(super) fn submit(options: &SubmitOptions) -> Result<(), CliError> {
     // Validate the arguments before connecting.
     let call = Call::from_json(&options.task, &options.args)?;
     block_on(async {
-        let cluster = connect_as(&options.connection, options.name.clone()).await?;
+        let cluster = connect_as(&options.connection, options.name.clone(), None).await?;
         if options.detach {
             let detached = jobs::detach(&cluster, call).await;
             cluster.shutdown().await;

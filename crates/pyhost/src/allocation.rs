@@ -23,6 +23,10 @@ pub(crate) fn environment(allocation: &Allocation, worker_devices: &[String]) ->
     }
     if !worker_devices.is_empty() {
         variables.extend(device_variables(&allocated_ids(allocation, worker_devices), has_only_amd_driver()));
+        // CUDA numbers the fastest card first, and `nvidia-smi` by bus. A grant has the order of whoever made it.
+        if ["CUDA_DEVICE_ORDER", "CUDA_VISIBLE_DEVICES"].iter().all(|name| std::env::var_os(name).is_none()) {
+            variables.push(("CUDA_DEVICE_ORDER", "PCI_BUS_ID".to_owned()));
+        }
     }
     variables
 }

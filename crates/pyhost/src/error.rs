@@ -25,8 +25,8 @@ pub enum HostError {
     },
     /// The interpreter exited before it was ready.
     #[error(
-        "{} ended before it ran a task ({status}): install this release of starling for it; its own message is in \
-         the node's log",
+        "{} ended before it ran a task ({status}): install this release of Starling's Python package for it; its own \
+         message is in the node's log",
         .python.display()
     )]
     NotReady {

@@ -9,6 +9,7 @@ mod worker;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use clap::Args;
 use starling_actors::{Cluster, LocalOptions, NodeConfig, NodeRole};
@@ -26,7 +27,7 @@ use super::dashboard::DashboardOptions;
 use super::dask_settings::DaskSettings;
 use super::devices::{self, DeviceOptions};
 use super::launch::interface;
-use super::parse::{MemoryLimit, parse_addrs, parse_memory_limit, parse_resources};
+use super::parse::{MemoryLimit, parse_addrs, parse_duration, parse_memory_limit, parse_resources};
 use super::run_loop::is_loopback;
 use super::ticket_text::redact_tickets;
 use super::{CliError, connect, io_threads, start_runtime};
@@ -48,6 +49,10 @@ pub(super) struct ClientOptions {
     /// Read one more value of --join from standard input: a ticket, which other users could see among the arguments.
     #[arg(long)]
     join_from_stdin: bool,
+
+    /// How long to look for a scheduler after the cluster's has been lost.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "workers")]
+    reconnect_timeout: Option<Duration>,
 
     /// Start a cluster with this number of workers in this process, and use that.
     #[arg(long, value_name = "N", conflicts_with = "join")]
@@ -136,7 +141,12 @@ pub(super) fn client(options: &ClientOptions) -> Result<(), CliError> {
 /// The cluster, and the Python processes of its workers if these are in this process.
 async fn cluster(options: &ClientOptions) -> Result<(Cluster, Option<HostedInfo>, Option<PythonPoolGuard>), CliError> {
     let Some(workers) = options.workers else {
-        return Ok((connect::connect_as(&options.connection()?, options.name.clone()).await?, None, None));
+        let connection = options.connection()?;
+        return Ok((
+            connect::connect_as(&connection, options.name.clone(), options.reconnect_timeout).await?,
+            None,
+            None,
+        ));
     };
     let mut worker_config = options.worker_config(if options.shared { 1 } else { workers })?;
     let hosting = options.host_python(&mut worker_config)?;

@@ -43,7 +43,7 @@ pub(super) async fn findings(python: Option<&Path>) -> Vec<Finding> {
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("no answer in {} s", REPORT_TIMEOUT.as_secs()),
     };
-    let remedy = "install the package starling of this release there";
+    let remedy = "install this release of Starling's Python package there";
     vec![Finding::note("python", format!("{} does not describe its packages ({cause}): {remedy}", python.display()))]
 }
 
