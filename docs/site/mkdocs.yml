@@ -59,6 +59,7 @@ nav:
       - python.md
       - dask-differences.md
       - python-limits.md
+      - stalled-tasks.md
       - native-frames.md
       - native-arrays.md
       - libraries.md

@@ -24,6 +24,8 @@ pub mod processes;
 pub mod profile;
 pub mod recorder;
 pub mod secret;
+#[doc(hidden)]
+pub mod siblings;
 pub mod size;
 pub mod slots;
 pub mod spans;

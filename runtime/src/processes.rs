@@ -249,12 +249,7 @@ pub fn tree_bytes(process: u32) -> u64 {
     if is_portable() {
         return usage::of_tree(process).map_or(0, |tree| tree.memory_bytes);
     }
-    let mut tree = vec![process];
-    let mut index = 0;
-    while let Some(&parent) = tree.get(index).filter(|_| index < TREE_MAX) {
-        tree.extend(proc::children_of(parent));
-        index += 1;
-    }
+    let tree = tree_of(process);
     let resident = |process| ProcessStatus::of(process)?.anonymous_bytes();
     match tree[..] {
         [only] => resident(only).unwrap_or(0),
@@ -262,6 +257,25 @@ pub fn tree_bytes(process: u32) -> u64 {
             tree.into_iter().filter_map(|process| proc::proportional_bytes(process).or_else(|| resident(process))).sum()
         }
     }
+}
+
+/// The CPU time that a process and its descendants have used.
+#[doc(hidden)]
+pub fn tree_cpu_time(process: u32) -> Duration {
+    if is_portable() {
+        return usage::of_tree(process).map_or(Duration::ZERO, |tree| tree.cpu_time);
+    }
+    tree_of(process).into_iter().filter_map(ProcessStat::of).map(|stat| stat.cpu_time).sum()
+}
+
+fn tree_of(process: u32) -> Vec<u32> {
+    let mut tree = vec![process];
+    let mut index = 0;
+    while let Some(&parent) = tree.get(index).filter(|_| index < TREE_MAX) {
+        tree.extend(proc::children_of(parent));
+        index += 1;
+    }
+    tree
 }
 
 #[cfg(test)]

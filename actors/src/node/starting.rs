@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use starling_core::directory::NodeInfo;
+use starling_core::protocol::WorkerEvent;
 use starling_core::scheduler;
 use starling_core::wire::WorkerInfo;
 use starling_core::worker::{self, Worker};
@@ -619,14 +620,17 @@ fn spawn_worker(
             }
         }
     })?;
-    executor.on_fingerprint({
+    let report = {
         let inbox_slot = Arc::clone(&inbox_slot);
-        move |output| {
+        move |event| {
             if let Some(inbox) = inbox_slot.get() {
-                inbox.push(worker_actor::WorkerInput::Fingerprint(output));
+                inbox.push(worker_actor::WorkerInput::FromTask(event));
             }
         }
-    });
+    };
+    let report_step = report.clone();
+    executor.on_step(move |task, attempt, step| report_step(WorkerEvent::Step { task, attempt, step }));
+    executor.on_fingerprint(move |output| report(WorkerEvent::Fingerprint(output)));
     profiler.set_threads(executor.task_threads());
     let (mesh, store) = (mesh.clone(), store.clone());
     let (spans, name) = (Spans::installed(), config.name.clone());

@@ -9,9 +9,7 @@ use starling_client::TaskAllocations;
 use starling_core::failure::FailureCause;
 use starling_core::fixed::{FixedMap, FixedSet};
 use starling_core::ids::{Attempt, NodeId, TaskId, Time, WorkerId};
-use starling_core::protocol::{
-    OutputFingerprint, WorkerEffect, WorkerEffects, WorkerEvent, WorkerMessage, WorkerOrder,
-};
+use starling_core::protocol::{WorkerEffect, WorkerEffects, WorkerEvent, WorkerMessage, WorkerOrder};
 use starling_core::registry::Holding;
 use starling_core::wire::{FromWorker, WorkerStatus};
 use starling_core::worker::{Effect, Event, Execution, Outcome, PinChange, TICK_US, Worker};
@@ -54,8 +52,8 @@ pub(crate) enum WorkerInput {
     Event(Event),
     /// An output was pinned or unpinned. A pinned output represents state that lives on this node.
     Pin(PinChange),
-    /// A running task has produced an output with a fingerprint.
-    Fingerprint(OutputFingerprint),
+    /// A running task has begun a step, or has produced an output with a fingerprint.
+    FromTask(WorkerEvent),
     /// A peer has a value for the store, and waits for the answer. An error gives the reason why the worker refuses it.
     Put { task: TaskId, value: Admitted, answer: SyncSender<Result<(), String>> },
     /// A peer asks whether this worker holds the output of this attempt, and will not replace it. It waits for the
@@ -438,9 +436,7 @@ impl NodeActor for WorkerActor {
             WorkerInput::Event(Event::Status(status)) => self.on_status(status),
             WorkerInput::Event(event) => self.event(event),
             WorkerInput::Pin(change) => self.machine.apply(self.now(), WorkerEvent::Pin(change), &mut self.effects),
-            WorkerInput::Fingerprint(output) => {
-                self.machine.apply(self.now(), WorkerEvent::Fingerprint(output), &mut self.effects);
-            }
+            WorkerInput::FromTask(event) => self.machine.apply(self.now(), event, &mut self.effects),
             WorkerInput::Put { task, value, answer } => {
                 // An error means that the peer waits no longer.
                 let _ = answer.send(self.put(task, value));

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use starling_core::protocol::{Envelope, V11};
+use starling_core::protocol::{Envelope, V11, V12};
 use starling_runtime::message::append;
 
 /// Appends a message to a frame. Appends nothing if the peer's protocol lacks the message.
@@ -23,10 +23,11 @@ impl<M: Serialize> Encoding<M> {
 impl<M: Envelope<V10: Serialize> + Serialize> Encoding<M> {
     /// The encoding of an envelope on a link of this protocol.
     pub fn for_protocol(protocol: u32) -> Encoding<M> {
-        if protocol >= V11 {
-            return Encoding::plain();
+        match protocol {
+            V12.. => Encoding::plain(),
+            V11 => Encoding(|message, frame| if message.is_in_v11() { append(&message, frame) } else { Ok(()) }),
+            _ => Encoding(|message, frame| message.into_v10().map_or(Ok(()), |message| append(&message, frame))),
         }
-        Encoding(|message, frame| message.into_v10().map_or(Ok(()), |message| append(&message, frame)))
     }
 }
 
@@ -54,8 +55,8 @@ impl<M: Envelope<V10: DeserializeOwned> + DeserializeOwned> Decoding<M> {
 
 #[cfg(test)]
 mod tests {
-    use starling_core::ids::JobId;
-    use starling_core::protocol::ClientMessage;
+    use starling_core::ids::{Attempt, JobId, TaskId};
+    use starling_core::protocol::{ClientMessage, WorkerMessage};
     use starling_core::wire::FromClient;
 
     use super::*;
@@ -64,6 +65,17 @@ mod tests {
         let mut frame = Vec::new();
         (Encoding::for_protocol(protocol).0)(message, &mut frame).unwrap();
         frame
+    }
+
+    #[test]
+    fn a_peer_of_protocol_11_gets_no_later_message() {
+        let lengths = [V11, V12].map(|protocol| {
+            let message = WorkerMessage::FailedStep { task: TaskId::new(JobId(1), 2), attempt: Attempt(3), step: 4 };
+            let mut frame = Vec::new();
+            Encoding::for_protocol(protocol).0(message, &mut frame).unwrap();
+            frame.len()
+        });
+        assert_eq!(lengths, [0, 5]);
     }
 
     #[test]

@@ -82,6 +82,8 @@ pub(crate) enum Kind {
     Loans = 29,
     /// Passes a process the shared library with the kernels for blocks of arrays.
     Kernels = 30,
+    /// A fused task begins a step, whose number is the body.
+    Step = 31,
     /// Passes a process the socket for events and log lines.
     Events = 32,
     /// An actor method call, both from a client and to the actor's process.
@@ -95,7 +97,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    const ALL: [Kind; 35] = [
+    const ALL: [Kind; 36] = [
         Kind::Hello,
         Kind::Submit,
         Kind::Scatter,
@@ -126,6 +128,7 @@ impl Kind {
         Kind::Allocator,
         Kind::Loans,
         Kind::Kernels,
+        Kind::Step,
         Kind::Events,
         Kind::Invoke,
         Kind::Unpin,
@@ -139,7 +142,7 @@ impl Kind {
 
     /// True for the frames in which a process reports on its task. All other frames come from clients.
     pub(crate) fn is_task_report(self) -> bool {
-        matches!(self, Kind::Return | Kind::Raised | Kind::Waits | Kind::GoesOn)
+        matches!(self, Kind::Return | Kind::Raised | Kind::Waits | Kind::GoesOn | Kind::Step)
     }
 }
 

@@ -38,10 +38,12 @@ mod shared_cores;
 mod shutdown;
 mod slot;
 mod socket;
+mod speculation;
 mod stalls;
 mod state;
 mod task;
 mod threads;
+mod trailer;
 mod value;
 mod worker;
 

@@ -20,6 +20,7 @@ use crate::process::Process;
 use crate::socket::{append, task_frames};
 use crate::state::results::Reference;
 use crate::task::arguments;
+use crate::trailer::{SiblingGroup, Trailer};
 use crate::value::PyValue;
 
 /// The maximum number of prefetched tasks per process.
@@ -79,6 +80,7 @@ struct PrefetchedTask {
     span: Span,
     /// True if the process may write the result to the prefetch buffer, which wakes no thread.
     is_quiet: bool,
+    siblings: Option<SiblingGroup>,
 }
 
 impl PrefetchQueue {
@@ -130,6 +132,11 @@ impl PrefetchQueue {
         Some(state.current.insert(current).number)
     }
 
+    /// The siblings of the current task, if it may be speculated.
+    pub(crate) fn siblings(&self) -> Option<SiblingGroup> {
+        self.state().current.as_ref()?.siblings
+    }
+
     /// True if the process may write the current task's result to the prefetch buffer.
     pub(crate) fn is_quiet(&self) -> bool {
         self.state().current.as_ref().is_some_and(|current| current.is_quiet)
@@ -179,7 +186,7 @@ impl TaskPipeline for PrefetchQueue {
         if Reference::among(&inputs).is_some() {
             return false;
         }
-        let number = process.next_task_number();
+        let (number, siblings) = (process.next_task_number(), Trailer::of(&call, &inputs).siblings);
         let inputs = process.bundles.abbreviate(&call, &inputs);
         let Some(mut message) = encode_task(number, &call, &inputs, &process.input_ids) else { return false };
         let mut state = self.state();
@@ -188,7 +195,7 @@ impl TaskPipeline for PrefetchQueue {
             Header::set_flags(&mut message, QUIET);
         }
         let Some(span) = (!state.is_closed).then(|| state.prefetch.put(&message)).flatten() else { return false };
-        state.tasks.push_back(PrefetchedTask { task, attempt, number, span, is_quiet });
+        state.tasks.push_back(PrefetchedTask { task, attempt, number, span, is_quiet, siblings });
         true
     }
 

@@ -20,7 +20,7 @@ use starling_client::{Cluster, CurrentNode};
 use starling_core::allocation::Allocation;
 use starling_core::ids::{Attempt, TaskId};
 use starling_runtime::executor::{
-    TaskPipeline, block_on, current_task, forward_next_task, preparing, recall_forwarded_tasks,
+    TaskPipeline, begin_step, block_on, current_task, forward_next_task, preparing, recall_forwarded_tasks,
 };
 use starling_runtime::os;
 use tokio::runtime::Handle;
@@ -30,7 +30,7 @@ use crate::allocation::{allocated_ids, environment};
 use crate::cancellation::GracePeriod;
 use crate::error::HostError;
 use crate::fork_server::{ForkServer, SlotProcess};
-use crate::frame::{Frame, KEEPS_PROCESS, Kind, NOT_FOR_TASKS, PROTOCOL};
+use crate::frame::{Frame, KEEPS_PROCESS, Kind, NOT_FOR_TASKS, PROTOCOL, take_u32};
 use crate::interpreter::{Interpreter, START_TIMEOUT, parse_handshake_version};
 use crate::memory::WorkerMemory;
 use crate::outcome::Outcome;
@@ -46,6 +46,7 @@ use crate::setup::SetUpCall;
 use crate::socket::{FrameReader, FrameWriter, Received, task_frames};
 use crate::state::results::Reference;
 use crate::task::PYTHON;
+use crate::trailer::{SiblingGroup, Trailer};
 use crate::value::PyValue;
 use crate::worker::PythonWorker;
 
@@ -75,6 +76,8 @@ pub(crate) struct Slot {
     task: u64,
     state: TaskState,
     grace: GracePeriod,
+    /// `Some` if the current task may be speculated.
+    siblings: Option<SiblingGroup>,
     /// The file descriptors to send in the handshake.
     files: Vec<(Kind, OwnedFd)>,
     /// In the portable implementation, keeps these descriptors open until the first task finishes. macOS may discard an
@@ -170,6 +173,7 @@ impl Slot {
             task: 0,
             state: TaskState::None,
             grace: GracePeriod::None,
+            siblings: None,
             files,
             files_in_flight: Vec::new(),
             out_of_band: None,
@@ -194,6 +198,7 @@ impl Slot {
         files.push((Kind::Events, crate::events::open(node, self.process.id)?));
         let mut hello = crate::worker::describe_local_worker(node);
         hello["protocol"] = json!(PROTOCOL);
+        hello["counts_steps"] = json!(true);
         hello["node"] = json!(node.node().hex());
         hello["task_devices"] = json!(allocated_ids(&self.process.allocation, self.process.worker.devices()));
         let started = Instant::now();
@@ -301,7 +306,7 @@ impl Slot {
 
     pub(crate) fn run_call(&mut self, call: &SetUpCall) -> Result<Outcome, HostError> {
         let inputs: Vec<Arc<PyValue>> = call.inputs.iter().cloned().map(Arc::new).collect();
-        let outcome = self.run(&call.call, &inputs, None)?;
+        let outcome = self.run(&call.call, &inputs)?;
         // With threads, the parent program retrieves such a result directly.
         if let Outcome::Returned(value) = &outcome
             && !self.process.is_thread()
@@ -336,17 +341,26 @@ impl Slot {
         })
     }
 
-    /// Runs a call to completion. While it is suspended, `host` may run another task in the process. On an error the
-    /// slot cannot be used again.
-    pub(crate) fn run(
+    /// Runs a call that shares its process with no other.
+    pub(crate) fn run(&mut self, call: &PyValue, inputs: &[Arc<PyValue>]) -> Result<Outcome, HostError> {
+        self.start(call, inputs, None)?;
+        self.wait(None)
+    }
+
+    /// Sends a task to the process. While the task is suspended, `host` may run another one there. After an error of
+    /// this or of a wait, the slot cannot be used again.
+    pub(crate) fn start(
         &mut self,
         call: &PyValue,
         inputs: &[Arc<PyValue>],
         host: Option<&PythonHost>,
-    ) -> Result<Outcome, HostError> {
-        let task = self.process.next_task_number();
+    ) -> Result<(), HostError> {
+        let (task, trailer) = (self.process.next_task_number(), Trailer::of(call, inputs));
         self.begin_task(task)?;
-        self.grace = if host.is_some() { GracePeriod::of_task(call, inputs) } else { GracePeriod::None };
+        // The executor reports a timeout like a cancellation, and the task must stop then.
+        self.grace =
+            if host.is_some() && !trailer.has_time_limit { GracePeriod::NotStarted } else { GracePeriod::None };
+        self.siblings = trailer.siblings;
         let sent = self.write(|writer| {
             if self.process.is_thread() {
                 // A thread submits through the program's client, which knows nothing of this task.
@@ -361,19 +375,23 @@ impl Slot {
         if sent.is_err() {
             return Err(self.exit_error()?);
         }
-        self.run_to_end(task, host)
+        Ok(())
     }
 
-    /// As [`Slot::run`], for a prefetched task. `None` if the process exited before it started the task.
-    pub(crate) fn run_prefetched(&mut self, task: u64, host: &PythonHost) -> Result<Option<Outcome>, HostError> {
-        self.begin_task(task)?;
+    /// As [`Slot::start`], for a prefetched task.
+    pub(crate) fn start_prefetched(&mut self, task: u64) -> Result<(), HostError> {
         self.grace = GracePeriod::NotStarted;
-        let outcome = self.run_to_end(task, Some(host));
-        let has_ended = matches!(outcome, Err(HostError::Ended { .. } | HostError::OverLimit(_)));
-        if has_ended && self.queue.as_ref().is_some_and(|queue| matches!(queue.close(), Ok(Some(_)))) {
-            return Ok(None);
-        }
-        outcome.map(Some)
+        self.siblings = self.queue.as_ref().and_then(|queue| queue.siblings());
+        self.begin_task(task)
+    }
+
+    /// For a process that has exited: true if it has not claimed the current, prefetched task.
+    pub(crate) fn has_exited_before_task(&self) -> bool {
+        self.queue.as_ref().is_some_and(|queue| matches!(queue.close(), Ok(Some(_))))
+    }
+
+    pub(crate) fn siblings(&self) -> Option<SiblingGroup> {
+        self.siblings
     }
 
     fn begin_task(&mut self, task: u64) -> Result<(), HostError> {
@@ -387,29 +405,43 @@ impl Slot {
         Ok(())
     }
 
-    fn run_to_end(&mut self, task: u64, host: Option<&PythonHost>) -> Result<Outcome, HostError> {
-        if host.is_some() {
-            self.refill_prefetch_queue(task)?;
+    /// Waits for the outcome of the current task.
+    pub(crate) fn wait(&mut self, host: Option<&PythonHost>) -> Result<Outcome, HostError> {
+        loop {
+            if let Some(outcome) = self.outcome(None, host)? {
+                self.end_task();
+                return Ok(outcome);
+            }
         }
-        let outcome = self.outcome(task, host)?;
+    }
+
+    /// As [`Slot::wait`], but gives `None` if a poll ends after the deadline, unless the task is suspended.
+    pub(crate) fn wait_until(
+        &mut self,
+        deadline: Instant,
+        host: Option<&PythonHost>,
+    ) -> Result<Option<Outcome>, HostError> {
+        Ok(self.outcome(Some(deadline), host)?.inspect(|_| self.end_task()))
+    }
+
+    fn end_task(&mut self) {
         self.files_in_flight.clear();
         self.queue.iter().for_each(|queue| queue.free_finished());
         self.set_state(TaskState::None);
         if let Incoming::Routed { router, .. } = &self.incoming {
-            router.unsubscribe(task);
+            router.unsubscribe(self.task);
         }
-        Ok(outcome)
     }
 
     /// Refills the prefetch queue, so that the process does not idle between tasks. If many small tasks are queued and
     /// no result is buffered, sleeps while the process runs some.
-    fn refill_prefetch_queue(&mut self, task: u64) -> io::Result<()> {
+    pub(crate) fn refill_prefetch_queue(&mut self) -> io::Result<()> {
         let (Some(queue), Incoming::Direct(reader)) = (&self.queue, &self.incoming) else { return Ok(()) };
         if self.buffered_results.is_empty() {
             self.buffered_results = queue.buffered_results()?.into();
         }
         let has_to_wait = self.buffered_results.is_empty() && reader.is_empty();
-        if has_to_wait || task.is_multiple_of(REFILL_PERIOD) {
+        if has_to_wait || self.task.is_multiple_of(REFILL_PERIOD) {
             let prefetcher: Arc<dyn TaskPipeline> = Arc::<PrefetchQueue>::clone(queue);
             while queue.has_capacity() && self.process.allows_prefetch() && forward_next_task(&PYTHON, &prefetcher) {}
             if let Err(error) = queue.publish_pending() {
@@ -423,10 +455,11 @@ impl Slot {
         Ok(())
     }
 
-    /// Waits for the current task's result in the prefetch buffer, if it may arrive there. `None` if the socket must be
-    /// read instead.
-    fn next_prefetched_result(&mut self) -> Result<Option<Frame>, HostError> {
-        let (Some(queue), Incoming::Direct(reader)) = (&self.queue, &self.incoming) else { return Ok(None) };
+    /// Waits for the next frame of a running task. Its result may arrive in the prefetch buffer instead of the socket.
+    fn next_report(&mut self, deadline: Option<Instant>) -> Result<Option<Frame>, HostError> {
+        let (Some(queue), Incoming::Direct(reader)) = (&self.queue, &self.incoming) else {
+            return self.next_until(deadline);
+        };
         let started_at = Instant::now();
         while queue.is_quiet() && !self.grace.is_over(&self.process) {
             // Check the prefetch buffer last, since data in the socket may belong to a later task.
@@ -439,9 +472,13 @@ impl Slot {
             if is_readable {
                 break;
             }
-            std::thread::sleep((started_at.elapsed() / PREFETCH_DELAY_DIVISOR).clamp(PREFETCH_POLL_MIN, POLL_INTERVAL));
+            let waited = started_at.elapsed();
+            if waited >= POLL_INTERVAL && deadline.is_some_and(|deadline| started_at + waited >= deadline) {
+                return Ok(None);
+            }
+            std::thread::sleep((waited / PREFETCH_DELAY_DIVISOR).clamp(PREFETCH_POLL_MIN, POLL_INTERVAL));
         }
-        Ok(None)
+        self.next_until(deadline)
     }
 
     /// Stops prefetching. Returns the current task's message if the process has not claimed it.
@@ -457,20 +494,23 @@ impl Slot {
         self.process.record_transition(std::mem::replace(&mut self.state, state), state);
     }
 
-    /// Waits for the outcome of a task.
-    fn outcome(&mut self, task: u64, host: Option<&PythonHost>) -> Result<Outcome, HostError> {
-        let mut waits = OpenWaits::default();
+    /// Handles the frames of the current task until its outcome, or the deadline.
+    fn outcome(&mut self, deadline: Option<Instant>, host: Option<&PythonHost>) -> Result<Option<Outcome>, HostError> {
+        let (task, mut waits) = (self.task, OpenWaits::default());
         loop {
             let position = self.buffered_results.iter().position(|frame| frame.number <= task);
             let frame = match position.and_then(|index| self.buffered_results.remove(index)) {
                 Some(frame) => frame,
                 None if self.state != TaskState::Running => self.next_frame_suspended()?,
-                None if let Some(result_frame) = self.next_prefetched_result()? => result_frame,
-                None => self.next()?,
+                None if let Some(frame) = self.next_report(deadline.filter(|_| waits.is_empty()))? => frame,
+                None => return Ok(None),
             };
             match frame.kind {
-                Kind::Return if frame.number == task => return Outcome::returned(frame, &self.process.loans),
-                Kind::Raised if frame.number == task => return Outcome::raised(frame.body),
+                Kind::Return if frame.number == task => return Outcome::returned(frame, &self.process.loans).map(Some),
+                Kind::Raised if frame.number == task => return Outcome::raised(frame.body).map(Some),
+                Kind::Step if frame.number == task => begin_step(take_u32(&mut frame.body.clone())?),
+                // The result of its task has come through the prefetch buffer.
+                Kind::Step => {}
                 // This is the result of a prefetched task that the node no longer needs.
                 Kind::Return | Kind::Raised if frame.number < task => {}
                 Kind::Return | Kind::Raised
@@ -525,6 +565,15 @@ impl Slot {
 
     /// Waits for the next frame that concerns a task, or for its cancellation.
     fn next(&mut self) -> Result<Frame, HostError> {
+        loop {
+            if let Some(frame) = self.next_until(None)? {
+                return Ok(frame);
+            }
+        }
+    }
+
+    /// As [`Slot::next`], but gives `None` if a poll ends after the deadline.
+    fn next_until(&mut self, deadline: Option<Instant>) -> Result<Option<Frame>, HostError> {
         let started_at = Instant::now();
         loop {
             // A thread cannot be stopped, so a cancelled task keeps its slot there until it returns, or until a
@@ -545,11 +594,14 @@ impl Slot {
                 Incoming::Closed => Received::Eof,
             };
             match received {
-                Received::Frame(frame) if frame.kind.is_task_report() || frame.kind == Kind::Hello => return Ok(frame),
+                Received::Frame(frame) if frame.kind.is_task_report() || frame.kind == Kind::Hello => {
+                    return Ok(Some(frame));
+                }
                 Received::Frame(frame) => self.route(frame)?,
                 Received::TimedOut if self.task == 0 && started_at.elapsed() > START_TIMEOUT => {
                     return Err(HostError::Protocol(format!("nothing in its first {} s", START_TIMEOUT.as_secs())));
                 }
+                Received::TimedOut if deadline.is_some_and(|deadline| Instant::now() >= deadline) => return Ok(None),
                 Received::TimedOut => {}
                 Received::Eof => return Err(self.exit_error()?),
             }

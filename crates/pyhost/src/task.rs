@@ -18,6 +18,7 @@ use crate::pool::{ProcessRequirement, PythonHost};
 use crate::process::Process;
 use crate::reschedule::{RescheduleRequest, refusal};
 use crate::slot::Slot;
+use crate::speculation::{self, Arguments};
 use crate::state::results::Reference;
 use crate::value::PyValue;
 use crate::worker::PythonWorker;
@@ -95,7 +96,7 @@ pub(crate) fn copying(future: Future<PyValue>) -> Call<PyValue> {
 }
 
 fn run(args: &mut TaskArgs) -> TaskResult {
-    let prefetched = match run_prefetched().map_err(HostError::into_cause)? {
+    let prefetched = match run_prefetched(args).map_err(HostError::into_cause)? {
         ControlFlow::Break(result) if RescheduleRequest::of(&result).is_none() => return result,
         prefetched => prefetched,
     };
@@ -137,7 +138,7 @@ fn encode_parts(parts: &[PyValue], fingerprint: Option<u64>) -> TaskResult {
 }
 
 /// The call of a task, and the inputs in the order in which the call numbers them.
-pub(crate) fn arguments(args: &mut TaskArgs) -> Result<(Arc<PyValue>, Vec<Arc<PyValue>>), FailureCause> {
+pub(crate) fn arguments(args: &mut TaskArgs) -> Result<Arguments, FailureCause> {
     let call: Arc<PyValue> = args.shared(0)?;
     let mut inputs = parts(args)?;
     share_received(args, 1);
@@ -163,20 +164,34 @@ fn parts(args: &mut TaskArgs) -> Result<Vec<Arc<PyValue>>, FailureCause> {
 
 /// The outcome of the current task, if it was prefetched. The task still has to run if it was not, or if its process
 /// exited before starting it or while shared with other tasks.
-fn run_prefetched() -> Result<ControlFlow<TaskResult, ProcessRequirement>, HostError> {
+fn run_prefetched(args: &mut TaskArgs) -> Result<ControlFlow<TaskResult, ProcessRequirement>, HostError> {
     let host = PythonHost::get()?;
     let _permit = host.acquire_permit()?;
     let prefetched = current_task().and_then(|current| host.take_prefetched(current.task, current.attempt));
     let Some((mut slot, number)) = prefetched else { return Ok(ControlFlow::Continue(ProcessRequirement::Any)) };
-    match slot.run_prefetched(number, host) {
-        Ok(Some(outcome)) => Ok(ControlFlow::Break(finish(outcome, slot, host))),
-        Ok(None) => Ok(ControlFlow::Continue(ProcessRequirement::Any)),
+    match slot.start_prefetched(number).and_then(|()| wait(&mut slot, Some(host), || arguments(args).ok())) {
+        Ok(outcome) => Ok(ControlFlow::Break(finish(outcome, slot, host))),
+        Err(HostError::Ended { .. } | HostError::OverLimit(_)) if slot.has_exited_before_task() => {
+            Ok(ControlFlow::Continue(ProcessRequirement::Any))
+        }
         Err(error) => rerun_requirement(error, &slot).map(ControlFlow::Continue),
     }
 }
 
+/// Waits for a task that has started, and lets its process prefetch the next ones if it may be shared.
+fn wait(
+    slot: &mut Slot,
+    sharing_host: Option<&PythonHost>,
+    arguments: impl FnMut() -> Option<Arguments>,
+) -> Result<Outcome, HostError> {
+    if sharing_host.is_some() {
+        slot.refill_prefetch_queue()?;
+    }
+    speculation::wait(slot, sharing_host, arguments)
+}
+
 fn run_in_slot(
-    call: &PyValue,
+    call: &Arc<PyValue>,
     inputs: &[Arc<PyValue>],
     mut requirement: ProcessRequirement,
 ) -> Result<TaskResult, HostError> {
@@ -210,7 +225,8 @@ fn run_in_slot(
             }
         };
         let sharing_host = Some(host).filter(|_| requirement != ProcessRequirement::Isolated);
-        match set_up.and_then(|()| slot.run(call, inputs, sharing_host)) {
+        let started = set_up.and_then(|()| slot.start(call, inputs, sharing_host));
+        match started.and_then(|()| wait(&mut slot, sharing_host, || Some((Arc::clone(call), inputs.to_vec())))) {
             Ok(outcome) => return Ok(finish(outcome, slot, host)),
             Err(error) if reruns < RERUNS_MAX && pinned.is_none() => requirement = rerun_requirement(error, &slot)?,
             Err(error) => return Err(error),

@@ -19,6 +19,7 @@ use crate::plugins::sync::PluginSync;
 use crate::pool::PythonHost;
 use crate::setup::{SetupLog, SetupProgress};
 use crate::shared_cores::SharedCores;
+use crate::speculation::SiblingGroups;
 
 /// The maximum number of concurrent out-of-band calls on a worker. Further calls wait.
 const CALLS_MAX: usize = 8;
@@ -31,6 +32,7 @@ pub(crate) struct PythonWorker {
     pub(crate) thread_setup: Arc<SetupProgress>,
     pub(crate) plugins: PluginSync,
     pub(crate) log: WorkerLog,
+    pub(crate) siblings: SiblingGroups,
     /// `None` without a memory limit, or without processes.
     pub(crate) memory: Option<Arc<WorkerMemory>>,
     shared_cores: OnceLock<Option<Arc<SharedCores>>>,
@@ -48,6 +50,7 @@ impl PythonWorker {
             thread_setup: Arc::default(),
             plugins: PluginSync::default(),
             log: WorkerLog::default(),
+            siblings: SiblingGroups::default(),
             memory,
             shared_cores: OnceLock::new(),
             calls: Semaphore::new(CALLS_MAX),

@@ -18,6 +18,7 @@ from starling._blocks.program import Program
 from starling._blocks.rules import storage
 from starling._blocks.rules.table import COMPOSED, WRITE, Rule, rule_of
 from starling._dask_compat.block_functions import is_toolz, name_of
+from starling._protocol.task_keys import step_reporter
 from starling.errors import FutureCancelledError, NativeError
 
 _logger: Final = logging.getLogger("starling.blocks")
@@ -28,9 +29,12 @@ _SHARED_COST_MAX: Final = 5
 def interpret(program: Program, values: Sequence[Any]) -> Any:
     calls, results, private, size_min, compares = program
     registers, interpreter = list(values), _Interpreter(size_min, compares)
+    report_step = step_reporter()
     with task_fetcher():
         _announce_reads(program, values)
         for operands, keywords, released, uses in calls:
+            if report_step:
+                report_step()
             function, *args = map(registers.__getitem__, operands)
             kwargs = dict(zip(keywords, args[len(args) - len(keywords) :], strict=True))
             del args[len(args) - len(keywords) :]

@@ -8,10 +8,12 @@ import inspect
 import json
 import math
 import numbers
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from starling._core.durations import seconds
+from starling._protocol.task_keys import FlaggedOptions
 
 _PRIORITY_MAX: Final = 2**31 - 1
 _CORES: Final = "starling::cores"
@@ -86,6 +88,13 @@ def _options(
     if not non_defaults:
         return _label_only(label) if label else b""
     return json.dumps({**non_defaults, "label": label}).encode()
+
+
+def with_speculation(options: bytes, label: str) -> bytes:
+    """Applies an enclosing `dask.annotate(speculative=True)` to the options of a call."""
+    get_annotations = getattr(sys.modules.get("dask.base"), "get_annotations", None)
+    is_speculative = get_annotations is not None and get_annotations().get("speculative") is True
+    return FlaggedOptions(options, label, False, True) if is_speculative else options
 
 
 def _round_device_share(resources: Mapping[str, float]) -> dict[str, float]:

@@ -27,7 +27,7 @@ from starling._protocol import call_format, wire
 _BLOCKS_MIN: Final = 1000
 """A graph is lowered here if a layer has so many tasks, or if it has so many layers: the time for which Dask culls
 grows with the square of their number."""
-_REQUESTS: Final = frozenset(("cores", "resources", "resume", "task_cores"))
+_REQUESTS: Final = frozenset(("cores", "resources", "resume", "speculative", "task_cores"))
 """The annotations that `_dask_hooks/allocations.py` may keep, of those that Dask's optimizer of arrays drops."""
 
 

@@ -25,8 +25,11 @@ def _optimize(optimize: Callable[..., Any], /, dsk: Any, keys: Any, *args: Any, 
 
 
 def _has_requests(graph: Any) -> bool:
-    """True if a layer requests cores, or devices from a cluster that has some, or has advice for a journal."""
+    """True if a layer requests cores, or devices from a cluster that has some, or has advice for a journal or
+    for speculation."""
     annotations = [layer.annotations for layer in getattr(graph, "layers", {}).values() if layer.annotations]
+    if any("speculative" in each for each in annotations):
+        return True
     if not annotations or (client := open_clients.find()) is None:
         return False
     if any("cores" in each or "task_cores" in each for each in annotations):

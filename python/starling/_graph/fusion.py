@@ -16,7 +16,7 @@ from typing import Any, Final
 from dask import config
 
 from starling._dask_compat.graphs import TASK_CLASSES, Alias
-from starling._graph.graph import TASK_OPTIONS, TaskGraph
+from starling._graph.graph import PLACEMENT_OPTIONS, STEP_OPTIONS, TaskGraph
 from starling._graph.target import Target
 
 _STEPS_MAX: Final = 16
@@ -28,29 +28,45 @@ _TASKS_PER_THREAD_MIN: Final = 8
 
 
 def fusible_keys(graph: TaskGraph, target: Target) -> set[Any]:
-    """The tasks of arrays, frames and bags that have no options. Delayed calls, whose keys are strings, are never
-    fused."""
-    # These options apply to each task by itself, and plugins observe each key.
-    if graph.options.get("retries") or graph.options.get("task_timeout") or target.session.keys.are_sent:
-        return set()
-    if config.get("optimization.fuse.active", None) is False:
-        return set()
+    """The tasks that may be merged with any other of them."""
+    fusible, own_options = _find_fusible(graph, target)
+    return fusible - own_options.keys() if own_options else fusible
+
+
+def _find_fusible(graph: TaskGraph, target: Target) -> tuple[set[Any], dict[Any, Any]]:
+    """The tasks of arrays, frames and bags that may run anywhere, and the step options of those whose annotations
+    differ from the call's options. Delayed calls, whose keys are strings, are never fused."""
+    # Plugins observe each key.
+    if target.session.keys.are_sent or config.get("optimization.fuse.active", None) is False:
+        return set(), {}
+    has_limits = any(graph.options.get(it) or graph.annotations.get(it) for it in ("retries", "task_timeout"))
+    if has_limits and not target.counts_steps():
+        return set(), {}
     blocks = {key for key, node in graph.nodes.items() if type(key) is tuple and key and isinstance(node, TASK_CLASSES)}
-    with_options = graph.actors.union(*(graph.annotations.get(name) or () for name in TASK_OPTIONS))
-    blocks.difference_update(map(graph.resolve, with_options))
-    return blocks
+    placed = graph.actors.union(*(graph.annotations.get(name) or () for name in PLACEMENT_OPTIONS))
+    blocks.difference_update(map(graph.resolve, placed))
+    own_options: dict[Any, Any] = {}
+    for name in STEP_OPTIONS:
+        for key, value in (graph.annotations.get(name) or {}).items():
+            if value != graph.options.get(name):
+                own_options.setdefault(graph.resolve(key), {})[name] = value
+    return blocks, own_options
 
 
 def fuse_tasks(graph: TaskGraph, target: Target) -> None:
     """Sets `graph.groups`."""
-    if not (fusible := fusible_keys(graph, target)):
+    fusible, own_options = _find_fusible(graph, target)
+    if not fusible:
         return
     inputs = _inputs_of_tasks(graph)
     with_parts = graph.splits.keys() | graph.exchanges.keys()
     fusible -= {key for key, sources in inputs.items() if len(sources) == 1 and next(iter(sources)) in with_parts}
-    graph.groups = find_groups(
-        inputs, fusible, graph.outputs | graph.checkpoints, functools.cache(target.expected_threads)
-    )
+    ends = graph.outputs | graph.checkpoints
+    if own_options:
+        # A group ends where the options change.
+        options_of = own_options.get
+        ends |= {it for key, sources in inputs.items() for it in sources if options_of(it) != options_of(key)}
+    graph.groups = find_groups(inputs, fusible, ends, functools.cache(target.expected_threads))
 
 
 def _inputs_of_tasks(graph: TaskGraph) -> dict[Any, Collection[Any]]:

@@ -17,16 +17,10 @@ Key: TypeAlias = Any
 Item: TypeAlias = int | tuple[tuple[int, int], ...]
 """An item of an output: its index, or for a slice of an array its start and stop on each axis."""
 
-TASK_OPTIONS: Final = (
-    "workers",
-    "resources",
-    "retries",
-    "priority",
-    "allow_other_workers",
-    "task_timeout",
-    "cores",
-    "task_cores",
-)
+PLACEMENT_OPTIONS: Final = ("workers", "resources", "priority", "allow_other_workers", "cores", "task_cores")
+STEP_OPTIONS: Final = ("retries", "task_timeout", "speculative")
+"""The options that hold for each step of a fused task."""
+TASK_OPTIONS: Final = (*PLACEMENT_OPTIONS, *STEP_OPTIONS)
 """The options that a call sets for all tasks, and an annotation for some."""
 _EARLY_RELEASE_TASKS_MIN: Final = 500
 """A smaller graph is submitted within milliseconds."""
@@ -89,6 +83,8 @@ class TaskGraph:
     """All needed keys in topological order. Set by `order_tasks`."""
     groups: dict[Key, list[Key]] = dataclasses.field(default_factory=dict)
     """The steps of each fused task, by the key of its last step. Set by `fuse_tasks`."""
+    speculative: set[Key] = dataclasses.field(default_factory=set)
+    """The task keys of those that may get a second copy. Set by `find_speculative`."""
     wide_layers: set[Any] = dataclasses.field(default_factory=set)
     """The layers whose tasks are sent with templates. Set by `find_wide_layers`."""
     slow_layers: set[Any] = dataclasses.field(default_factory=set)

@@ -10,7 +10,7 @@ from dask.utils import key_split
 
 from starling._core.task_options import _PRIORITY_MAX, _options, _timeout_ms, with_cores
 from starling._graph.graph import TASK_OPTIONS, Key, TaskGraph, layer_of
-from starling._protocol.task_keys import NATIVE_SUFFIX, TEMPLATE_LABEL
+from starling._protocol.task_keys import NATIVE_SUFFIX, TEMPLATE_LABEL, FlaggedOptions
 
 
 def with_annotations(options: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -31,27 +31,29 @@ class OptionEncoder:
                 self._by_key.setdefault(key, {})[name] = value
         fused = (key for key, steps in graph.groups.items() if not graph.native.isdisjoint(steps))
         self._native = graph.native.union(map(graph.task_key, fused)) if graph.native else graph.native
-        self._by_label: dict[str, bytes] = {}
+        self._speculative = graph.speculative
+        self._by_label: dict[tuple[str, bool], bytes] = {}
 
     def encode(self, key: Key, part: list[int] | None = None) -> bytes:
         """For a task that reads split outputs, `part` is `[part number, number of parts, number of split inputs]`. If
         the last of these inputs are sets, their number and that of their members follow."""
         # Dask's dashboard groups tasks in the same way. Passing the layer name lets `key_split` hit its cache.
         label = key_split(layer_of(key)) + (NATIVE_SUFFIX if key in self._native else "")
+        entry = label, key in self._speculative
         if part is not None or key in self._by_key:
-            return _encode({**self._common, **self._by_key.get(key, {})}, label, part)
-        if label not in self._by_label:
-            self._by_label[label] = _encode(self._common, label, None)
-        return self._by_label[label]
+            return _encode({**self._common, **self._by_key.get(key, {})}, *entry, part)
+        if entry not in self._by_label:
+            self._by_label[entry] = _encode(self._common, *entry, None)
+        return self._by_label[entry]
 
     def encode_for_template(self) -> bytes:
         """The options of a template's task, for which many others wait."""
         placement = {name: self._common.get(name) for name in ("workers", "allow_other_workers")}
-        return _encode({**placement, "priority": _PRIORITY_MAX}, TEMPLATE_LABEL, None)
+        return _encode({**placement, "priority": _PRIORITY_MAX}, TEMPLATE_LABEL, False, None)
 
 
-def _encode(options: Mapping[str, Any], label: str, part: list[int] | None) -> bytes:
-    return _options(
+def _encode(options: Mapping[str, Any], label: str, is_speculative: bool, part: list[int] | None) -> bytes:
+    encoded = _options(
         options.get("workers"),
         with_cores(options.get("resources"), options.get("task_cores", options.get("cores"))),
         options.get("retries"),
@@ -62,3 +64,5 @@ def _encode(options: Mapping[str, Any], label: str, part: list[int] | None) -> b
         part=part and part[:3],
         sets=part and part[3:],
     )
+    counts_steps = bool(options.get("retries") or options.get("task_timeout"))
+    return FlaggedOptions(encoded, label, counts_steps, is_speculative) if counts_steps or is_speculative else encoded

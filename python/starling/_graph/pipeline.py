@@ -12,6 +12,7 @@ from starling._graph.graph import Key, TaskGraph
 from starling._graph.lookup import bind_inputs, look_up_futures
 from starling._graph.order import order_tasks
 from starling._graph.pickling import Runners, pickle_tasks
+from starling._graph.speculation import find_speculative
 from starling._graph.splitting import split_outputs
 from starling._graph.submitting import submit_steps
 from starling._graph.target import Target
@@ -45,6 +46,7 @@ def all_passes(added: FeaturePasses) -> tuple[Pass, ...]:
         order_tasks,
         bind_inputs,
         fuse_tasks,
+        find_speculative,
         find_wide_layers,
     )
 

@@ -54,8 +54,10 @@ class FusedSteps:
 
     def __call__(self, values: dict[Any, Any]) -> Any:
         outputs: dict[Any, Any] = {}
-        thread = threading.get_ident()
+        thread, report_step = threading.get_ident(), task_keys.step_reporter()
         for step in self._steps:
+            if report_step:
+                report_step()
             if outputs:
                 values.update(_take(outputs, step.sources))
             task_keys.steps_by_thread[thread] = step.key
@@ -96,7 +98,10 @@ def run_template(
 
     outputs: dict[int, Any] = {}
     thread, step_keys = threading.get_ident(), task_keys.steps_by_thread if len(steps) > 1 else {}
+    report_step = len(steps) > 1 and task_keys.step_reporter()
     for number, ((name, sources, programs), argument) in enumerate(zip(steps, arguments, strict=True)):
+        if report_step:
+            report_step()
         index, *variables = serialization.loads(argument)[0] if type(argument) is list else argument
         if sources is not None:
             inputs = [outputs[source] for source in sources]

@@ -8,8 +8,11 @@ the trailer only on demand.
 |---|---|
 | `s` | a key that is a string, in UTF-8 |
 | `p` | the pickle of the key, and of the task's options if they restrict its workers |
-| `t` | the same for a task with a time limit. `crates/pyhost/src/cancellation.rs` reads this marker. |
+| `t` | the same for a task with a time limit |
 | `k` | while a plugin observes tasks: the pickle of the key, followed by one of the other trailers |
+
+The pickle of `p` and `t` may be followed by the suffix of :class:`FlaggedOptions`. `crates/pyhost/src/trailer.rs` reads
+that and the marker.
 """
 
 from __future__ import annotations
@@ -19,8 +22,10 @@ import numbers
 import pickle
 import re
 import struct
+import threading
+import zlib
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from starling._protocol import wire
@@ -33,6 +38,9 @@ TEMPLATE_LABEL: Final = "starling.template"
 NATIVE_SUFFIX: Final = " (native)"
 """Ends the label of a task with native steps. The dashboard counts those."""
 _END: Final = struct.Struct("<Ic")
+_SUFFIX: Final = struct.Struct("<IB")
+_COUNTS_STEPS: Final = 1
+_IS_SPECULATIVE: Final = 2
 _OBSERVED: Final = b"k"
 _RECENT_MAX: Final = 8192
 _RESTRICTIONS: Final = re.compile(rb'"(?:workers|resources|timeout_ms)":')
@@ -44,6 +52,21 @@ calls_by_thread: Final[dict[int, list[Any]]] = {}
 """The call of each running task, followed by its key once that is decoded, which copies the call."""
 steps_by_thread: Final[dict[int, Any]] = {}
 """The key of the current step of each running fused task."""
+report_step: Callable[[], None] | None = None
+"""Set in a worker: tells the node that the task on this thread begins its next step."""
+
+
+class FlaggedOptions(bytes):
+    """Encoded options, with a suffix for the trailer: a checksum of the label, which identifies the task's siblings,
+    and flags that never equal pickle's STOP."""
+
+    suffix: bytes
+
+    def __new__(cls, encoded: bytes, label: str, counts_steps: bool, is_speculative: bool) -> FlaggedOptions:
+        options = super().__new__(cls, encoded)
+        flags = counts_steps * _COUNTS_STEPS | is_speculative * _IS_SPECULATIVE
+        options.suffix = _SUFFIX.pack(zlib.crc32(label.encode(errors="replace")), flags)
+        return options
 
 
 class TaskKeys:
@@ -59,8 +82,9 @@ class TaskKeys:
 
 def with_key(pieces: list[Buffer], key: Any, options: bytes, is_observed: bool) -> list[Buffer]:
     """Adds the trailer to the buffers of a call."""
-    if _RESTRICTIONS.search(options):
-        body, marker = _dumps(key, options), b"t" if b'"timeout_ms":' in options else b"p"
+    if type(options) is FlaggedOptions or _RESTRICTIONS.search(options):
+        body = _dumps(key, bytes(options) if _RESTRICTIONS.search(options) else b"") + getattr(options, "suffix", b"")
+        marker = b"t" if b'"timeout_ms":' in options else b"p"
     elif type(key) is str and key.isascii():
         body, marker = key.encode(), b"s"
     else:
@@ -98,7 +122,7 @@ def _builtin_key(key: Any) -> Any:
 def with_keys(tails: Iterable[bytes], keys: list[str], options: bytes, is_observed: bool) -> list[Buffer]:
     """Like :func:`with_key` for the small calls of one `map`, whose keys differ only in their hash."""
     calls = zip(tails, keys, strict=True)
-    if is_observed or _RESTRICTIONS.search(options) or not keys[0].isascii():
+    if is_observed or type(options) is FlaggedOptions or _RESTRICTIONS.search(options) or not keys[0].isascii():
         return [with_key([tail], key, options, is_observed)[0] for tail, key in calls]
     end = _END.pack(len(keys[0]), b"s")
     return [tail + key.encode() + end for tail, key in calls]
@@ -117,9 +141,7 @@ def observed_key(call: Received) -> Any:
 
 def key_and_options(call: Received) -> tuple[Any, bytes]:
     """The contents of a call's trailer. The key is `None` for calls of `Client.run`, and of earlier releases."""
-    first, *others = wire.pieces_of(call)
-    has_buffer = bool(others) and others[-1][: len(_BUFFER_PREFIX)] == _BUFFER_PREFIX
-    body, marker = _split_trailer(others[-1] if has_buffer else first)
+    body, marker = _trailer_of(call)
     if marker == _OBSERVED:
         if body.endswith(pickle.STOP):
             return pickle.loads(body), b""
@@ -127,6 +149,20 @@ def key_and_options(call: Received) -> tuple[Any, bytes]:
     if marker == b"s":
         return body.decode(), b""
     return pickle.loads(body) if marker in (b"p", b"t") else (None, b"")
+
+
+def step_reporter() -> Callable[[], None] | None:
+    """What the task on this thread calls before each step, if these have a timeout or retries."""
+    if (entry := calls_by_thread.get(threading.get_ident())) is None:
+        return None
+    body, marker = _trailer_of(entry[0])
+    return report_step if marker in (b"p", b"t") and body[-1] & ~_IS_SPECULATIVE == _COUNTS_STEPS else None
+
+
+def _trailer_of(call: Received) -> tuple[bytes, bytes]:
+    first, *others = wire.pieces_of(call)
+    has_buffer = bool(others) and others[-1][: len(_BUFFER_PREFIX)] == _BUFFER_PREFIX
+    return _split_trailer(others[-1] if has_buffer else first)
 
 
 def _split_trailer(piece: Buffer) -> tuple[bytes, bytes]:

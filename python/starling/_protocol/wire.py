@@ -67,6 +67,7 @@ RETURN: Final = 19
 RAISED: Final = 20
 WAITS: Final = 21
 GOES_ON: Final = 22
+STEP: Final = 31
 # From a node to a slot, and both ways on the socket that it brings.
 PROFILE: Final = 23
 

@@ -178,7 +178,8 @@ class _Child:
             if frame.kind in (wire.RETURN, wire.RAISED) and (completions := self.completions.get(frame.number)):
                 completions.put(frame)
             else:
-                self.is_client = self.has_state = True
+                if frame.kind != wire.STEP:
+                    self.is_client = self.has_state = True
                 self._relay(frame)
 
     def close(self) -> None:

@@ -79,6 +79,8 @@ class Slot:
         self._profiles: socket.socket | None = None
         # The modules that the running tasks use, by thread id.
         self._uses: dict[int, list[importer.Use]] = {}
+        # The numbers of the last task that has reported a step and of that step, by thread id.
+        self._steps: dict[int, tuple[int, int]] = {}
         self._hello: dict[str, Any] = {}
         self._preload_variables: dict[str, str] = {}
         self._environments: EnvironmentProcesses | None = None
@@ -241,6 +243,14 @@ class Slot:
             if to_node.needs_flush:
                 to_node.flush()
 
+    def report_step(self) -> None:
+        """See `task_keys.report_step`."""
+        if self._hello.get("counts_steps") and not task_context.is_forked:
+            number = self._running[thread := threading.get_ident()]
+            last_number, last_step = self._steps.get(thread, (None, 0))
+            _, step = self._steps[thread] = number, last_step + 1 if last_number == number else 0
+            self._connection.write(wire.encode_frame(Frame(wire.STEP, 0, number, step.to_bytes(4, "little"), -1)), -1)
+
     def add_modules(self, bundle: bundle_format.Bundle) -> None:
         """Gives the task on this thread, if any, those modules of a bundle that it has in no version."""
         if (thread := threading.get_ident()) in self._running:
@@ -261,6 +271,8 @@ class Slot:
 
     def _relay(self, frame: Frame) -> None:
         """Passes on a frame of a child process that is a client, for which this process must be one too."""
+        if frame.kind == wire.STEP:
+            return self._connection.write(wire.encode_frame(frame), -1)
         self.client()
         if frame.kind == wire.WAITS:
             self._prepare_for_next_task(frame.flags)
@@ -339,6 +351,14 @@ class Slot:
         if not self._idle_threads and not flags & wire.KEEPS_PROCESS:
             arguments = (self._calls, False)
             threading.Thread(target=self._serve_calls, args=arguments, name="starling-task", daemon=True).start()
+
+
+def _report_step() -> None:
+    if (slot := task_context.current_slot()) is not None:
+        slot.report_step()
+
+
+task_keys.report_step = _report_step
 
 
 def _next_call(calls: queue.SimpleQueue[Call | None]) -> Call | None:

@@ -3,6 +3,7 @@
 import asyncio
 import functools
 import itertools
+import threading
 
 import array_differential
 import dask
@@ -228,6 +229,27 @@ def test_a_task_requests_its_next_chunks_ahead_up_to_a_bound(tmp_path, monkeypat
     assert (max(in_flight), len(in_flight)) == (4, 1 + 2 * 32)
     np.testing.assert_array_equal(call(da.core.getter, array, (slice(None),) * 2), array[:])
     assert max(in_flight) == fetching._AHEAD_MAX + 1
+
+
+@pytest.mark.parametrize("faults", [["stall"], ["stall", "stall"], ["stall", "raise"]], ids=" ".join)
+def test_a_request_that_stalls_is_repeated_and_then_cancelled(faults, tmp_path, monkeypatch):
+    array = zarr.create_array(open_store("obstore", tmp_path / "x")[0], shape=(80, 50), chunks=(10, 50), dtype="f4")
+    array[:] = np.arange(4_000).reshape(80, 50)
+    request, remaining, ended = fetching._request, list(faults), threading.Semaphore(0)
+
+    async def faulty(store, key):
+        if not key.endswith("7/0") or not remaining:
+            return await request(store, key)
+        try:
+            await asyncio.sleep(1e6 if remaining.pop(0) == "stall" else 0)
+            raise ConnectionError
+        finally:
+            ended.release()
+
+    call(da.core.getter, array, (slice(10), slice(None)))
+    monkeypatch.setattr(fetching, "_request", faulty)
+    np.testing.assert_array_equal(call(da.core.getter, array, (slice(None),) * 2), array[:])
+    assert all(ended.acquire(timeout=60) for _ in faults)
 
 
 @pytest.mark.parametrize("has_libdeflate", [True, False])

@@ -7,6 +7,7 @@ import os
 import random
 import sys
 import threading
+import time
 from pathlib import Path
 from typing import Any
 
@@ -17,8 +18,9 @@ import pytest
 from dask._task_spec import Alias, Task, TaskRef
 from submitted import on_submit
 
-from starling import Client, get_worker
+from starling import Client, TaskTimeout, get_worker
 from starling._graph.fusion import find_groups
+from starling._graph.target import Target
 
 da = pytest.importorskip("dask.array")
 
@@ -47,9 +49,69 @@ def test_a_chain_is_one_task(client: Client, calls: list[bytes]) -> None:
     assert (run_chain(client, int, increment, increment), len(calls)) == (2, 1)
 
 
-@pytest.mark.parametrize("option", ["retries", "task_timeout"])
-def test_retries_and_timeouts_apply_to_each_step(client: Client, calls: list[bytes], option: str) -> None:
-    assert (run_chain(client, int, increment, **{option: 100}), len(calls)) == (1, 2)
+def failing(path: Path, times: int, fail: Any = None) -> Any:
+    """A step that fails at first. The size of the file is the number of its runs."""
+
+    def step(value: int = 0) -> int:
+        with path.open("a") as file:
+            file.write(".")
+        if path.stat().st_size <= times:
+            (fail or (lambda: 1 / 0))()
+        return value + 1
+
+    return step
+
+
+def sleep_for(seconds: float, value: int = 0) -> int:
+    time.sleep(seconds)
+    return value + 1
+
+
+def test_each_step_has_all_the_retries(client: Client, calls: list[bytes], tmp_path: Path) -> None:
+    steps = [failing(tmp_path / name, 2) for name in "abc"]
+    assert (run_chain(client, *steps, retries=2), len(calls)) == (3, 1)
+
+
+def test_no_step_has_more_retries(client: Client, tmp_path: Path) -> None:
+    with pytest.raises(ZeroDivisionError):
+        run_chain(client, failing(tmp_path / "a", 1), failing(tmp_path / "b", 3), increment, retries=2)
+    assert (tmp_path / "b").read_text() == "..."
+
+
+def test_each_step_has_the_whole_timeout(client: Client, calls: list[bytes]) -> None:
+    steps = [functools.partial(sleep_for, 0.3)] * 14
+    assert (run_chain(client, *steps, task_timeout=3), len(calls)) == (14, 1)
+
+
+def test_timeouts_use_the_retries_of_their_step(client: Client, tmp_path: Path) -> None:
+    steps = [failing(tmp_path / name, 1, lambda: time.sleep(1e6)) for name in "abc"]
+    assert run_chain(client, *steps[:2], task_timeout=3, retries=1) == 2
+    with pytest.raises(TaskTimeout):
+        run_chain(client, int, steps[2], task_timeout=3)
+
+
+def test_the_tasks_of_a_template_count_their_steps(client: Client, calls: list[bytes], tmp_path: Path) -> None:
+    def flaky(name: str, value: int) -> int:
+        return failing(tmp_path / name, 1)(value) - 1 if value == 299 else value
+
+    graph = {("a", at): (flaky, "first", at) for at in range(300)}
+    graph |= {("b", at): (flaky, "second", ("a", at)) for at in range(300)}
+    assert client.get(graph, [("b", at) for at in range(300)], retries=1) == list(range(300))
+    assert len(calls) == 301
+
+
+def test_steps_are_fused_only_if_their_annotations_are_equal(client: Client, calls: list[bytes]) -> None:
+    blocks = da.zeros(1)
+    for retries in 1, 1, 2, 2:
+        with dask.annotate(retries=retries):
+            blocks = blocks.map_blocks(lambda block: block + 1, meta=blocks._meta)
+    assert client.get(blocks.dask, blocks.__dask_keys__()) == [4]
+    assert len(calls) == 3
+
+
+def test_limits_turn_fusion_off_during_an_upgrade(client: Client, calls: list[bytes], monkeypatch: Any) -> None:
+    monkeypatch.setattr(Target, "counts_steps", lambda _: False)
+    assert (run_chain(client, int, increment, retries=1), len(calls)) == (1, 2)
 
 
 def test_dasks_setting_disables_fusion(client: Client, calls: list[bytes]) -> None:

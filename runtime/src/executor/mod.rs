@@ -24,6 +24,7 @@ mod command;
 mod pipelining;
 mod preparing;
 mod run;
+mod steps;
 mod waiting;
 
 use std::any::Any;
@@ -46,6 +47,7 @@ pub use self::pipelining::{TaskPipeline, forward_next_task, recall_forwarded_tas
 use self::preparing::Preparation;
 pub use self::preparing::preparing;
 use self::run::{install_panic_hook, run};
+pub use self::steps::begin_step;
 pub use self::waiting::block_on;
 use crate::deep;
 use crate::profile::TaskThreads;
@@ -97,6 +99,7 @@ struct ExecutorShared {
     extension: Option<Arc<dyn Any + Send + Sync>>,
     done: Box<dyn Fn(Event) + Send + Sync>,
     fingerprint_listener: OnceLock<Box<dyn Fn(OutputFingerprint) + Send + Sync>>,
+    step_listener: OnceLock<steps::StepListener>,
     /// The threads, for profiles.
     task_threads: Arc<TaskThreads>,
     state: Mutex<ExecutorState>,
@@ -176,6 +179,7 @@ impl Executor {
             extension,
             done: Box::new(done),
             fingerprint_listener: OnceLock::new(),
+            step_listener: OnceLock::new(),
             task_threads: Arc::default(),
             state: Mutex::default(),
             wake: Condvar::new(),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{ClientId, Time, WorkerId};
+use crate::ids::{Attempt, ClientId, TaskId, Time, WorkerId};
 use crate::ledger::{KeptEntry, KeptLabels};
 use crate::record::Ending;
 use crate::share::Weight;
@@ -96,6 +96,9 @@ pub enum WorkerEvent {
     Pin(PinChange),
     /// A running task has produced an output with a fingerprint.
     Fingerprint(super::OutputFingerprint),
+    /// A running task begins the step with this number, which has a time limit and retries of its own.
+    #[allow(missing_docs, reason = "the variant describes its fields")]
+    Step { task: TaskId, attempt: Attempt, step: u32 },
 }
 
 /// An output of the worker.

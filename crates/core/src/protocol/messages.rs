@@ -81,6 +81,8 @@ pub enum WorkerMessage {
     /// An execution has produced an output with this fingerprint. Sent before the task's completion, and again before
     /// each inventory. Not in protocol 10.
     Fingerprint(OutputFingerprint),
+    /// The failure of a fused task, which follows, was in the step with this number. Since protocol 12.
+    FailedStep { task: TaskId, attempt: Attempt, step: u32 },
 }
 
 /// A message from the scheduler to a worker.

@@ -50,7 +50,7 @@ pub use self::messages::{ClientMessage, ClientReply, WorkerMessage, WorkerOrder}
 
 /// The first protocol whose links carry envelopes.
 pub const V11: u32 = 11;
-/// The first protocol with posts between entities, and with the handover of votes.
+/// The first protocol with posts between entities, the handover of votes, and limits for each step of a task.
 pub const V12: u32 = 12;
 
 /// A type of the current protocol that extends a released one.
@@ -64,4 +64,9 @@ pub trait Envelope: Sized {
     /// The same in protocol 10, or `None` if that cannot express it. A link to a peer of protocol 10 drops such a
     /// message, so a sender that depends on it checks the peer's protocol first.
     fn into_v10(self) -> Option<Self::V10>;
+
+    /// False for a message that protocol 11 lacks. A link to a peer of that protocol drops it.
+    fn is_in_v11(&self) -> bool {
+        true
+    }
 }

@@ -192,12 +192,16 @@ impl Envelope for WorkerMessage {
             WorkerMessage::Base(message) => message,
             WorkerMessage::ExchangeEvents(_) => return None,
             WorkerMessage::Pin { task, kind } => FromWorker::pin(task, kind),
-            WorkerMessage::Fingerprint(_) => return None,
+            WorkerMessage::Fingerprint(_) | WorkerMessage::FailedStep { .. } => return None,
             WorkerMessage::ProcessEnded { task, attempt, name, node, message } => {
                 let failure = TaskFailure { task, name, node, cause: FailureCause::process_ended(message) };
                 FromWorker::Failed { task, attempt, failure }
             }
         })
+    }
+
+    fn is_in_v11(&self) -> bool {
+        !matches!(self, WorkerMessage::FailedStep { .. })
     }
 }
 

@@ -378,7 +378,10 @@ impl Input {
     fn mentions(&self, task: TaskId) -> bool {
         match self {
             Input::FromWorker {
-                message: WorkerMessage::Pin { task: id, .. } | WorkerMessage::ProcessEnded { task: id, .. },
+                message:
+                    WorkerMessage::Pin { task: id, .. }
+                    | WorkerMessage::ProcessEnded { task: id, .. }
+                    | WorkerMessage::FailedStep { task: id, .. },
                 ..
             } => *id == task,
             Input::FromWorker { message: WorkerMessage::ExchangeEvents(_), .. } => false,
@@ -470,6 +473,7 @@ fn describe_from_worker(message: &WorkerMessage) -> String {
         WorkerMessage::Base(message) => describe_base_worker_message(message),
         WorkerMessage::ExchangeEvents(_) => "its bytes of exchanges".to_owned(),
         WorkerMessage::Fingerprint(output) => format!("{} has the fingerprint {:x}", output.task, output.fingerprint),
+        WorkerMessage::FailedStep { task, step, .. } => format!("{task} has failed in its step {step}"),
         WorkerMessage::Pin { task, kind } => format!("has {} {task}", kind.map_or("unpinned", |_| "pinned")),
         WorkerMessage::ProcessEnded { task, attempt, message, .. } => {
             format!("{task} was given up: {message}, attempt {}", attempt.number())

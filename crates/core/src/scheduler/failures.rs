@@ -23,6 +23,7 @@ use super::cluster_state::ClusterState;
 use super::pool::{LoadLevel, PoolSlot, PoolWorker, WorkerPool};
 use super::record::QueueId;
 use super::retry_fallback::RetryFallbacks;
+use super::step_retries::StepRetries;
 use super::transitions::is_queued;
 
 /// The number of consecutive failures that quarantines a worker. A warning needs as many of its failed tasks to
@@ -59,6 +60,7 @@ pub(super) struct FailureTracker {
     /// All and only the quarantined workers, each with the end of its quarantine.
     quarantined: BTreeMap<PoolSlot, Time>,
     pub(super) fallbacks: RetryFallbacks,
+    pub(super) steps: StepRetries,
 }
 
 /// The consecutive failures of one label or function on one worker.
@@ -86,6 +88,7 @@ impl FailureTracker {
     }
 
     pub(super) fn forget_task(&mut self, task: TaskId) {
+        self.steps.forget_task(task);
         if !self.by_task.is_empty() {
             self.by_task.remove(&task);
             self.fallbacks.forget_task(task);

@@ -41,7 +41,7 @@
 //! - Messages: `clients`, `workers`, `admission` (backpressure), `retry` (manual retries), `resend` (lost scattered
 //!   values).
 //! - Scheduling: `transitions`, `placement`, `send_ahead`, `stealing`, `fair_share`, `usage`.
-//! - Task failures: `failures` (retry placement and quarantine), `retry_fallback`.
+//! - Task failures: `failures` (retry placement and quarantine), `retry_fallback`, `step_retries` (fused tasks).
 //! - Data: `transfers` (replicate, rebalance, retire), `replication`, `listing` (the registry), `persisted_outputs`,
 //!   `fire_and_forget`.
 //! - Outputs that differ when they are recomputed: `fingerprints`, `repetition`.
@@ -86,6 +86,7 @@ mod retry_fallback;
 mod rules;
 mod send_ahead;
 mod stealing;
+mod step_retries;
 mod stream;
 mod transfers;
 mod transitions;

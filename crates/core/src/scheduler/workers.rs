@@ -134,6 +134,11 @@ impl Scheduler {
                 events.into_iter().for_each(|event| self.exchanges.record(event, &self.cluster));
             }
             WorkerMessage::Fingerprint(output) => self.on_fingerprint(slot, output, effects),
+            WorkerMessage::FailedStep { task, attempt, step } => {
+                if self.cluster.is_current(slot, task, attempt) {
+                    self.cluster.failures.steps.announce(task, step);
+                }
+            }
             WorkerMessage::Pin { task, kind: Some(kind) } => self.on_pinned(slot, task, kind),
             WorkerMessage::Pin { task, kind: None } => self.on_unpinned(slot, task, effects),
             WorkerMessage::ProcessEnded { task, attempt, name, node, message } => {
@@ -295,6 +300,9 @@ impl Scheduler {
         let is_lost = self.cluster.rules.retries_after_process_exit && has_process_ended && !is_free_fallback;
         record.workers_lost = record.workers_lost.saturating_add(is_lost.into());
         let is_free_retry = is_free_fallback || (is_lost && u32::from(record.workers_lost) <= self.allowed_failures);
+        let steps = &mut self.cluster.failures.steps;
+        let step = steps.take_announced(task);
+        let is_free_retry = is_free_retry || step.is_some_and(|step| steps.count(task, step));
         let is_retried = is_free_retry || record.retries_left > 0;
         record.retries_left -= u16::from(is_retried && !is_free_retry);
         let (kind, workers_lost) = (record.kind, record.workers_lost);

@@ -258,6 +258,7 @@ impl Worker {
             }
             Outcome::Failed { name, cause } => {
                 let failure = TaskFailure { task, name, node: Some(self.config.node), cause };
+                effects.extend(assigned.step.map(|step| WorkerMessage::FailedStep { task, attempt, step }));
                 effects.push(WorkerMessage::failed(task, attempt, failure));
                 self.withdrawn.push(task);
                 self.report_or_free_replica(task, effects);

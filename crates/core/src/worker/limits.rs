@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::allocation::GPU;
 use crate::failure::{FailureCause, TaskFailure};
 use crate::ids::{Attempt, TaskId, Time};
-use crate::protocol::WorkerEffects;
+use crate::protocol::{WorkerEffects, WorkerMessage};
 use crate::spec::{Amount, Requirements, Resources};
 use crate::wire::{FromWorker, WorkerStatus};
 
@@ -167,6 +167,17 @@ impl Worker {
         self.deadlines.insert((*deadline, task));
     }
 
+    pub(super) fn on_step(&mut self, task: TaskId, attempt: Attempt, step: u32) {
+        self.restart_time_limit(self.now, task, attempt);
+        let is_reported =
+            |it: &RunningTask| it.attempt == attempt && matches!(it.result_policy, ResultPolicy::Reported);
+        if self.running.get(&task).is_some_and(is_reported)
+            && let Some(assigned) = self.assignments.get_mut(&task)
+        {
+            assigned.step = Some(step);
+        }
+    }
+
     /// Sets a deadline for a cancelled task, in case it ignores the cancellation. A task with a resource keeps it until
     /// its thread returns, because a resource serves one task at a time.
     pub(super) fn set_cancel_deadline(&mut self, task: TaskId) {
@@ -222,6 +233,7 @@ impl Worker {
                 let cause = FailureCause::TimedOut { timeout_ms };
                 let failure = TaskFailure { task, name: String::new(), node: Some(self.config.node), cause };
                 let attempt = assigned.attempt;
+                effects.extend(assigned.step.map(|step| WorkerMessage::FailedStep { task, attempt, step }));
                 effects.push(Effect::ToScheduler(FromWorker::Failed { task, attempt, failure }));
                 self.withdrawn.push(task);
                 self.report_or_free_replica(task, effects);

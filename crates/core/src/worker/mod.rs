@@ -339,6 +339,8 @@ struct AssignedTask {
     timeout_ms: u32,
     requirements: Option<Arc<Requirements>>,
     part: Option<PartOf>,
+    /// The step that runs, once a fused task has reported one.
+    step: Option<u32>,
     state: AssignedState,
 }
 
@@ -500,6 +502,7 @@ impl Worker {
             }
             WorkerEvent::FromScheduler(WorkerOrder::Discard { outputs }) => self.on_discard(outputs, effects),
             WorkerEvent::Fingerprint(output) => self.on_fingerprint(output, effects),
+            WorkerEvent::Step { task, attempt, step } => self.on_step(task, attempt, step),
             WorkerEvent::Base(event) => self.on_event(event, effects),
             WorkerEvent::FromScheduler(WorkerOrder::Base(message)) => {
                 self.on_event(Event::FromScheduler(message), effects);

@@ -67,6 +67,7 @@ impl Worker {
             timeout_ms: assignment.timeout_ms,
             requirements: assignment.requirements,
             part: assignment.part,
+            step: None,
             state: AssignedState::Executing,
         };
         // The same task may still be on a thread that was told to stop.

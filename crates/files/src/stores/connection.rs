@@ -2,7 +2,7 @@
 //!
 //! The default connector of `object_store` buffers responses without a bound and times out the entire response, so it
 //! cannot read a file that exceeds memory or takes over 30 seconds. This one applies backpressure to the server, and
-//! has only an idle timeout.
+//! has only an idle timeout. A read from a cloud store whose response is overdue is sent a second time.
 
 use std::io;
 use std::pin::Pin;
@@ -23,6 +23,7 @@ use object_store::client::{
 use object_store::gcp::GcpCredential;
 use object_store::{ClientOptions, HeaderValue};
 use parking_lot::Mutex;
+use starling_runtime::siblings::SiblingTimes;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -37,7 +38,7 @@ static IO_RUNTIME: Mutex<Option<Runtime>> = Mutex::new(None);
 const IO_THREADS: usize = 2;
 
 /// The idle timeout, before and within a response.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout grows by one second per this many bytes of request body.
 const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 /// The time after which requests fail if there was never a connection to the server.
@@ -109,7 +110,12 @@ pub(super) struct Connector {
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client = ReqwestConnector::default().connect(options)?;
-        let server = ServerClient { client, protocol: self.protocol.clone(), reachability: Arc::default() };
+        let server = ServerClient {
+            client,
+            protocol: self.protocol.clone(),
+            reachability: Arc::default(),
+            read_times: Arc::default(),
+        };
         Ok(HttpClient::new(ThreadedService { server, runtime: self.runtime.clone() }))
     }
 }
@@ -125,6 +131,8 @@ struct ServerClient {
     client: HttpClient,
     protocol: StoreProtocol,
     reachability: Arc<Mutex<Reachability>>,
+    /// The times until the responses to recent reads began.
+    read_times: Arc<Mutex<SiblingTimes>>,
 }
 
 /// The state of the connection to a server.
@@ -278,7 +286,7 @@ impl ServerClient {
         let time_limit = IDLE_TIMEOUT + Duration::from_secs(body_bytes / UPLOAD_BYTES_PER_SECOND_MIN);
         let mut total_delay = Duration::ZERO;
         loop {
-            let result = timeout(time_limit, self.client.execute(request.clone())).await;
+            let result = timeout(time_limit, self.send_hedged(request)).await;
             let response = match result {
                 Ok(response) => response.map_err(|error| with_causes(&error)),
                 Err(_) => Err(idle_error(time_limit)),
@@ -300,6 +308,27 @@ impl ServerClient {
             }
             return Ok(response);
         }
+    }
+
+    /// Sends the request. If it is a read that stalls, sends it again, and takes the first response.
+    async fn send_hedged(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
+        let send = || self.client.execute(request.clone());
+        // Any other server may be computing its response.
+        if !self.is_cloud() || !request.method().is_safe() {
+            return send().await;
+        }
+        let (sent_at, stall_time) = (Instant::now(), self.read_times.lock().stall_time());
+        let copy = async {
+            tokio::time::sleep(stall_time).await;
+            tracing::info!(host = request.uri().host(), waited = ?stall_time, "a read has stalled: sending it again");
+            send().await
+        };
+        let response = tokio::select! {
+            response = send() => response?,
+            Ok(response) = copy => response,
+        };
+        self.read_times.lock().record(sent_at.elapsed());
+        Ok(response)
     }
 
     fn is_cloud(&self) -> bool {

@@ -42,6 +42,8 @@ struct ServerData {
     behavior: ServerBehavior,
     /// Canned responses for the next file requests.
     canned_responses: VecDeque<Response>,
+    /// The number of the next requests that get no response.
+    stalls: usize,
     is_blocked: bool,
 }
 
@@ -228,6 +230,11 @@ impl Server {
         self.state(|state| state.behavior = behavior);
     }
 
+    /// Leaves the next request without a response, and its connection open.
+    pub fn stall(&self) {
+        self.shared.state.lock().unwrap().stalls += 1;
+    }
+
     /// Gives this response to the next `times` requests for files.
     pub fn refuse(&self, times: usize, status: &'static str, headers: &[(&'static str, &str)], body: &str) {
         let headers = headers.iter().map(|(name, value)| (*name, (*value).to_owned()));
@@ -281,6 +288,10 @@ fn serve(stream: impl Read + Write, kind: ServerKind, shared: &SharedServer) {
     while let Some(request) = read_request(&mut stream) {
         let (response, behavior) = {
             let mut state = shared.state.lock().unwrap();
+            if state.stalls > 0 {
+                state.stalls -= 1;
+                continue;
+            }
             (handle_request(&request, kind, &mut state), state.behavior.clone())
         };
         if send(stream.get_mut(), &request, &response, &behavior, shared).is_err() {

@@ -8,6 +8,7 @@ use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{Error, GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutPayload};
 
+use super::connection::IDLE_TIMEOUT;
 use super::factory::http;
 use super::ranges::{RANGE_BYTES, RangedStore};
 use super::server::{KEY, Server, ServerBehavior, Tags, made};
@@ -43,6 +44,17 @@ async fn read(store: &RangedStore, path: &str, range: Option<GetRange>) -> objec
 fn requested_end(server: &Server) -> u64 {
     let last = |line: String| line.rsplit_once('-')?.1.parse::<u64>().ok();
     server.log().into_iter().filter_map(last).max().map_or(0, |last| last + 1)
+}
+
+#[tokio::test]
+async fn a_read_that_stalls_is_sent_again_before_it_times_out() {
+    let server = Server::s3();
+    server.put("/bucket/a", "text");
+    let store = bucket(&server);
+    read(&store, "a", None).await.unwrap();
+    server.stall();
+    let second = tokio::time::timeout(IDLE_TIMEOUT, read(&store, "a", None)).await;
+    assert_eq!(second.unwrap().unwrap(), "text");
 }
 
 #[test]

@@ -106,6 +106,7 @@ impl WorkerGuard {
             GuardAction::Resume => processes.iter().for_each(|process| process.signal(Signal::CONT)),
             GuardAction::KillLargest => kill_victim(memory, &processes, usage, host),
         }
+        memory.is_paused.store(!matches!(self.pause_state, PauseState::Running), Ordering::Relaxed);
         let headroom = memory.worker.bytes_max().saturating_sub(usage.total);
         let growth = GROWTH_BYTES_PER_US * processes.len().max(1) as u64;
         // An idle process may get a task at any moment, but one near the limit must not keep this thread awake.

@@ -41,6 +41,7 @@ pub(crate) struct WorkerMemory {
     /// The size of the latest process after its first task, as an estimate for new processes.
     typical_bytes: AtomicU64,
     queue: AdmissionQueue,
+    is_paused: AtomicBool,
 }
 
 /// The memory of one process, in bytes.
@@ -100,7 +101,13 @@ impl WorkerMemory {
             nbytes: AtomicU64::new(0),
             typical_bytes: AtomicU64::new(0),
             queue: AdmissionQueue::default(),
+            is_paused: AtomicBool::new(false),
         }
+    }
+
+    /// True while the guard keeps the processes from running.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.is_paused.load(Ordering::Relaxed)
     }
 
     fn percent_of_limit(&self, percent: u64) -> u64 {

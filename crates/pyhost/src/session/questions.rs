@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use starling_client::PartitionLayout;
 use starling_client::coordination::LEASE_DEFAULT;
+use starling_client::{Cluster, PartitionLayout};
+use starling_core::protocol::V12;
+use starling_link::question::check_every_node_speaks;
 use starling_runtime::task::Future;
 
 use super::coordination::SharedRequest;
@@ -67,6 +69,7 @@ pub(super) enum JsonRequest {
     Stalls { tasks: Vec<u64> },
     IsIdle,
     HasInputSets,
+    CountsSteps,
     WaitUntilIdle { timeout_ms: u64 },
     ShutDownCluster,
     Services,
@@ -114,6 +117,7 @@ impl Session {
             }
             JsonRequest::IsIdle => Ok(crate::stalls::is_idle(&cluster).await.map_err(to_message)?.into()),
             JsonRequest::HasInputSets => Ok(true.into()),
+            JsonRequest::CountsSteps => Ok(counts_steps(&cluster).await.into()),
             JsonRequest::Services => Ok(metrics::services(&cluster).await),
             JsonRequest::Metrics { workers } => Ok(metrics::worker_metrics(&cluster, workers).await),
             JsonRequest::Inspect { workers, query } => debugging::inspect(&cluster, workers, query).await,
@@ -234,6 +238,15 @@ impl Session {
     fn futures(&self, numbers: &[u64]) -> Result<Vec<Future<PyValue>>, String> {
         self.inputs(numbers).map(|(futures, _)| futures).map_err(|failure| failure.text)
     }
+}
+
+/// True if all nodes apply timeouts and retries to each step of a fused task. Asks them until that has been so once.
+async fn counts_steps(cluster: &Cluster) -> bool {
+    #[derive(Default)]
+    struct Support(tokio::sync::OnceCell<()>);
+
+    let check = || check_every_node_speaks(cluster.mesh(), Vec::new(), V12);
+    cluster.extension(Support::default).0.get_or_try_init(check).await.is_ok()
 }
 
 #[cfg(test)]

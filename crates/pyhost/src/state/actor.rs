@@ -58,7 +58,7 @@ fn construct(call: &PyValue, inputs: &[Arc<PyValue>]) -> Result<(CurrentNode, Sl
     // The process no longer belongs to the pool.
     slot.process().retire();
     slot.run_setup_calls()?;
-    let outcome = slot.run(call, inputs, None)?;
+    let outcome = slot.run(call, inputs)?;
     slot.process().memory.expect(0);
     Ok((node, slot, outcome))
 }

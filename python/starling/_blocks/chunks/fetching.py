@@ -9,6 +9,8 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
+from starling._blocks.chunks.hedging import hedged
+
 _AHEAD_MAX: Final = 16
 _AHEAD_BYTES_MAX: Final = 128 * 1024 * 1024
 """The requests in flight, and their unread responses, are at most so many and so large when decoded."""
@@ -28,31 +30,35 @@ class Fetcher:
                 self._known.add((id(store), key))
                 self._expected.append((store, key, nbytes))
 
-    def get(self, store: Any, key: str) -> Any:
+    def get(self, store: Any, key: str, nbytes: int) -> Any:
         """The bytes of a chunk, or `None` if the store has none."""
         from zarr.core.sync import sync
 
-        buffer = sync(self._get(store, key))
+        buffer = sync(self._get(store, key, nbytes))
         return None if buffer is None else buffer.as_numpy_array()
 
-    async def _get(self, store: Any, key: str) -> Any:
+    async def _get(self, store: Any, key: str, nbytes: int) -> Any:
         self._request_ahead()
         if (request := self._requests.pop((id(store), key), None)) is None:
             self._expected = deque(it for it in self._expected if it[0] is not store or it[1] != key)
         self._request_ahead()
-        return await (_request(store, key) if request is None else request[1])
+        return await (_fetch(store, key, nbytes) if request is None else request[1])
 
     def _request_ahead(self) -> None:
         nbytes = sum(it[2] for it in self._requests.values())
         while self._expected and len(self._requests) < _AHEAD_MAX and nbytes + self._expected[0][2] <= _AHEAD_BYTES_MAX:
             store, key, size = self._expected.popleft()
-            self._requests[id(store), key] = store, asyncio.ensure_future(_request(store, key)), size
+            self._requests[id(store), key] = store, asyncio.ensure_future(_fetch(store, key, size)), size
             nbytes += size
 
     def cancel(self) -> None:
         for _, task, _ in self._requests.values():
             # Nobody awaits the task, whose exception would then be logged.
             task.get_loop().call_soon_threadsafe(lambda it: it.cancel() or it.cancelled() or it.exception(), task)
+
+
+async def _fetch(store: Any, key: str, nbytes: int) -> Any:
+    return await hedged(lambda: _request(store, key), (type(store).__name__, nbytes))
 
 
 async def _request(store: Any, key: str) -> Any:

@@ -67,7 +67,8 @@ class ZarrChunks:
     def read(self, index: Any) -> Any:
         def decode(position: tuple[int, ...], target: Any) -> None:
             key = self._key(position)
-            data = self._read_file(key) if class_name(self._store) == _LOCAL_STORE else fetcher.get(self._store, key)
+            is_local = class_name(self._store) == _LOCAL_STORE
+            data = self._read_file(key) if is_local else fetcher.get(self._store, key, target.nbytes)
             if data is not None:
                 return codecs.decode(self._codec, data, target)
             require(getattr(self._array.config, "read_missing_chunks", True), "a chunk is missing")

@@ -11,7 +11,7 @@ from starling._client import foreign_futures
 from starling._core import open_clients
 from starling._core.client_base import ClientBase
 from starling._core.garbage_collection import paused_gc
-from starling._core.task_options import _options, _timeout_ms, pop_cores, with_cores
+from starling._core.task_options import _options, _timeout_ms, pop_cores, with_cores, with_speculation
 from starling._protocol import call_format, serialization, wire
 from starling._protocol.call_bundles import function_pickle
 from starling._protocol.load_hooks import SHARED_BYTES_MIN, SHARED_CALLS_MIN, may_load_slowly
@@ -99,6 +99,7 @@ class SubmitMethods(ClientBase):
         options = _options(workers, resources, retries, priority, allow_other_workers, function.name, timeout_ms=limit)
         if actor or actors:
             return submit_actor(self, func, args, kwargs, options, key)
+        options = with_speculation(options, function.name)
         resumable = self._resumable_calls(func, function, kwargs, pure) if self._job else None
         return self._submit(function, args, kwargs, key, pure, options, resumable)
 
@@ -225,6 +226,7 @@ class SubmitMethods(ClientBase):
                 submit_actor(self, func, args, kwargs, options, actor_key)
                 for args, actor_key in zip(calls, keys, strict=True)
             ]
+        options = with_speculation(options, function.name)
         resumable = self._resumable_calls(func, function, kwargs, pure) if self._job else None
         if _should_share(func, function, len(calls)):
             self._share_function(function, options_of("function"))

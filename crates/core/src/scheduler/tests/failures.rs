@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use super::env::{Env, spec, task};
 use crate::explain::Why;
-use crate::ids::WorkerId;
+use crate::ids::{Attempt, WorkerId};
+use crate::protocol::{Input, WorkerMessage};
 use crate::scheduler::{Event, TaskState};
 use crate::spec::{Requirements, TaskSpec};
 use crate::wire::{FromClient, FromWorker, WorkerStatus};
@@ -267,4 +268,24 @@ fn explanations_name_avoided_and_quarantined_workers() {
     let Why::Queued { obstacles, .. } = env.scheduler.explain(task(19)).why else { panic!("it is not queued") };
     assert!(!obstacles[0].what.is_suspicion() && obstacles[1].what.is_suspicion(), "{obstacles:?}");
     assert_eq!(obstacles[1].what.to_string(), "has failed several tasks in a row, and is quarantined for up to 30 s");
+}
+
+/// The state of a task with two retries after failures in these steps.
+fn state_after_failed_steps(steps: &[u32]) -> TaskState {
+    let mut env = Env::new(&[1]);
+    env.submit(vec![spec_with_retries(0, 2)]);
+    for step in steps.iter().copied() {
+        let [(_, attempt)] = assigned(&env, 1)[..] else { panic!("the task does not run before step {step}") };
+        let message = WorkerMessage::FailedStep { task: task(0), attempt: Attempt(attempt), step };
+        env.input(Input::FromWorker { worker: WorkerId(1), message });
+        env.fail(1, 0, attempt);
+    }
+    env.state(0)
+}
+
+#[test]
+fn each_step_of_a_fused_task_has_all_its_retries() {
+    assert_eq!(state_after_failed_steps(&[0, 0, 1, 2, 1, 2]), TaskState::Processing);
+    assert_eq!(state_after_failed_steps(&[1, 1, 1]), TaskState::Erred);
+    assert_eq!(state_after_failed_steps(&[0, 1, 0, 2, 1, 0]), TaskState::Erred);
 }
