@@ -41,7 +41,7 @@ BLOCKS = [(name, 0) for name in "abc"]
 
 
 class OfflineTarget(Target):
-    """Stubs the two RPCs that need a cluster."""
+    """Stubs the RPCs that need a cluster."""
 
     def __init__(self, session: Session) -> None:
         client = ClientBase()
@@ -52,6 +52,9 @@ class OfflineTarget(Target):
 
     def expected_threads(self) -> int:
         return 2
+
+    def counts_steps(self) -> bool:
+        return True
 
     def best_order(self, ends: bytes, inputs: bytes) -> Sequence[int]:
         self.requests.append((list(array.array("I", ends)), list(array.array("I", inputs))))
@@ -192,8 +195,8 @@ def test_a_cycle_is_refused(target: Target) -> None:
     ("fields", "expected"),
     [
         ({}, [BLOCKS]),
-        ({"options": {"retries": 1}}, []),
-        ({"options": {"task_timeout": 5}}, []),
+        ({"options": {"retries": 1, "task_timeout": 5}}, [BLOCKS]),
+        ({"options": {"retries": 1}, "annotations": {"retries": {BLOCKS[0]: 1, BLOCKS[2]: 2}}}, [BLOCKS[:2]]),
         ({"annotations": {"priority": {BLOCKS[0]: 1}}}, [BLOCKS[1:]]),
         ({"actors": {BLOCKS[2]}}, [BLOCKS[:2]]),
         ({"outputs": set(BLOCKS[1:])}, [BLOCKS[:2]]),
