@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib.machinery
 import json
 import os
 import socket
@@ -79,6 +80,11 @@ def _is_refused(address: str) -> bool:
     return False
 
 
+def _may_be_dask(address: str | None) -> bool:
+    has_scheme = (address or "").startswith(("tcp://", "tls://"))
+    return has_scheme and importlib.machinery.PathFinder.find_spec("distributed") is not None
+
+
 def join(
     address: str | None,
     scheduler_file: str | os.PathLike[str] | None,
@@ -105,7 +111,10 @@ def join(
     time_left = deadline(timeout)
     try:
         companion = Companion(arguments, timeout, {}, ticket)
-    except ClusterLost:
+    except ClusterLost as error:
+        if not StandIn.is_used and _may_be_dask(address):
+            advice = "If the address is that of Dask's scheduler, use `Client(distributed.Client(address))`"
+            raise ClusterLost(f"{error}. {advice}") from None
         # Dask programs may start together with their scheduler.
         if not StandIn.is_used or address is None or ticket:
             raise

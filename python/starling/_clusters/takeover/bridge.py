@@ -38,6 +38,7 @@ from starling._clusters.takeover.agents.loader import Loaded
 from starling._clusters.takeover.target import Settings
 
 _RETRY_SECONDS: Final = 0.5
+_RETRY_SECONDS_AFTER_FAILURE: Final = 5.0
 _DRAIN_SECONDS: Final = 75.0
 """How long the companion of a program that has died may take to hand its fire-and-forget tasks over."""
 _LEAVE_SECONDS: Final = 30.0
@@ -70,13 +71,8 @@ class _Bridge:
         for service, descriptor in self._settings.listeners.items():
             forward = functools.partial(self._forward, service)
             servers.append(await asyncio.start_server(forward, sock=socket.socket(fileno=descriptor), limit=1 << 20))
-        try:
-            await first_of(self._stay(), self._wait_for_client(reader))
-        except TakeoverError as error:
-            self._tell({"failure": str(error)})
-        if self._is_connected:
-            with contextlib.suppress(*CONNECTION_ERRORS, TakeoverError):
-                await asyncio.wait_for(self._leave(), _LEAVE_SECONDS)
+        await first_of(self._stay(), self._wait_for_client(reader))
+        await self._leave()
         # Open tunnels and uploads need no orderly end.
         os._exit(0)
 
@@ -99,7 +95,10 @@ class _Bridge:
         writer.close()
 
     async def _stay(self) -> None:
-        """Holds the client's lease. If the scheduler has lost the takeover, as by a restart, begins it again."""
+        """Holds the client's lease. If the scheduler has lost the takeover, as by a restart, begins it again.
+
+        No failure is final here: the client decides when to give up.
+        """
         while True:
             try:
                 if not self._has_answered:
@@ -115,6 +114,11 @@ class _Bridge:
                 if not self._has_answered:
                     return self._tell({"no_dask": str(error.__cause__ or error) or "it is silent"})
                 self._is_connected = False
+                self._tell({"is_ready": False, "failure": None})
+            except TakeoverError as error:
+                await self._leave()
+                self._tell({"is_ready": False, "failure": str(error)})
+                await asyncio.sleep(_RETRY_SECONDS_AFTER_FAILURE)
             await asyncio.sleep(_RETRY_SECONDS)
 
     async def _call(self, request: dict[str, Any]) -> Any:
@@ -170,7 +174,17 @@ class _Bridge:
                 await installation.send_file(comm, file, compresses=is_program)
 
     async def _leave(self) -> None:
-        await ask(await self._route.open("leave"), self._settings.id)
+        async def leave() -> None:
+            comm = await self._route.open("leave")
+            try:
+                await ask(comm, self._settings.id)
+            finally:
+                comm.abort()
+
+        if self._is_connected:
+            with contextlib.suppress(*CONNECTION_ERRORS, TakeoverError):
+                await asyncio.wait_for(leave(), _LEAVE_SECONDS)
+            self._is_connected = False
 
 
 def _route_of(settings: Settings) -> Route:

@@ -18,13 +18,19 @@ from typing import Any, Final
 
 from starling import errors
 from starling._clusters.deploy.companion import Companion, find_binary
-from starling._clusters.takeover.target import Settings, Target
+from starling._clusters.takeover.target import Settings, Target, is_closed
 from starling._core.background_warnings import show_warning
 from starling._core.session import Session
 from starling._diagnostics import stalls, versions
 
 LEASE_SECONDS = 60.0
-"""How long a takeover waits for a client that has vanished. A companion waits as long for its scheduler."""
+"""How long a takeover waits for a client that has vanished."""
+OUTAGE_SECONDS = 600.0
+"""How long a client waits for a lost scheduler. A new pod may need a new machine, and then its image."""
+_RECONNECT_SECONDS: Final = 1800
+"""The companion's own limit, which also covers sending the program again."""
+_OUTAGE_WARNING_SECONDS: Final = 20.0
+_OUTAGE_POLL_SECONDS: Final = 0.5
 _CONNECT_SECONDS_MAX: Final = 30.0
 _BRIDGE_SECONDS: Final = 60.0
 _EXIT_SECONDS: Final = 40.0
@@ -78,6 +84,7 @@ class Takeover:
         except BaseException:
             self.close()
             raise
+        threading.Thread(target=self._watch_outages, name="starling-outages", daemon=True).start()
 
     @property
     def session(self) -> Session:
@@ -100,6 +107,7 @@ class Takeover:
                 f"Starling's scheduler has not started in the Dask cluster after {timeout} s: see the log of Dask's"
             )
         options = [f"--join=127.0.0.1:{self.port_of('scheduler')}", f"--config={os.devnull}"]
+        options.append(f"--reconnect-timeout={_RECONNECT_SECONDS}s")
         options += [f"--name={name}"] if name else []
         companion = Companion(options, timeout, {"STARLING_SECRET": self._status["secret"]})
         try:
@@ -154,16 +162,20 @@ class Takeover:
             self._socket.sendall(pickle.dumps(path) + pickle.dumps(self._settings))
 
     def _follow_bridges(self) -> None:
-        """Reads the status, and replaces a bridge that was killed."""
+        """Reads the status, and replaces a bridge that has ended."""
         while True:
             with contextlib.suppress(OSError, ValueError), self._socket.makefile() as lines:
                 for line in lines:
                     self._update(json.loads(line))
             code = self._process.wait()
-            if self._is_closed or self._has_failed():
+            if self._is_closed:
                 return
-            if code >= 0 or "secret" not in self._status:
-                return self._update({"failure": f"the connection to Dask's scheduler has ended with exit code {code}"})
+            if "secret" not in self._status:
+                failure = (
+                    self._status.get("failure") or f"the bridge to Dask's scheduler has ended with exit code {code}"
+                )
+                return self._update({"failure": failure})
+            self._update({"is_ready": False})
             time.sleep(_RESTART_SECONDS)
             with self._changed:
                 if self._is_closed:
@@ -177,10 +189,28 @@ class Takeover:
             self._status = self._status | status
             self._changed.notify_all()
         if self.companion is not None:
-            if failure := status.get("failure"):
-                self.companion.session.lose(failure)
-            else:
-                self._warn_of_problems()
+            self._warn_of_problems()
+
+    def _watch_outages(self) -> None:
+        """Ends the session once the scheduler is not expected back."""
+        # It counts polls and not time, so that a laptop's sleep is no outage.
+        seconds, chunks = 0.0, None
+        while not self._is_closed:
+            time.sleep(_OUTAGE_POLL_SECONDS)
+            status = self._status
+            seconds = 0 if status["is_ready"] or status["chunks"] != chunks else seconds + _OUTAGE_POLL_SECONDS
+            chunks, cause = status["chunks"], status["failure"] or "it does not answer"
+            lost = f"the scheduler in the Dask cluster at {self.target.address} is lost ({cause})"
+            if seconds and is_closed(self.target.cluster):
+                self._give_up("the Dask cluster was closed: create a new one, and a client for it")
+            elif seconds >= OUTAGE_SECONDS:
+                self._give_up(f"{lost}, and has not returned in {OUTAGE_SECONDS:.0f} s: create a new client")
+            elif seconds == _OUTAGE_WARNING_SECONDS and not self._is_closed:
+                show_warning(f"{lost}: jobs continue if it returns within {OUTAGE_SECONDS:.0f} s", errors.StallWarning)
+
+    def _give_up(self, reason: str) -> None:
+        self.session.lose(reason)
+        self.close()
 
     def _warn_of_problems(self) -> None:
         for problem in self._status["problems"]:

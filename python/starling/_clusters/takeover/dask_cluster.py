@@ -34,6 +34,8 @@ class DaskCluster:
 
     def __init__(self, takeover: Takeover) -> None:
         self._takeover, self._manager = takeover, takeover.target.cluster
+        self._target = takeover.target
+        """For a second client, which is given this object."""
 
     def _import_script(self) -> None:
         """The workers are on other machines, and do not import the script."""
@@ -56,7 +58,7 @@ class DaskCluster:
         """Closes the Dask cluster."""
         if self._manager is not None:
             return self._manager.close(*args, **options)
-        return self._takeover.target.dask_client.shutdown()
+        return self._target.dask_client.shutdown()
 
     def __getattr__(self, name: str) -> Any:
         if name == "_manager" or self._manager is None:
@@ -70,7 +72,7 @@ class DaskCluster:
         return hash(self._manager)
 
     def __repr__(self) -> str:
-        return f"<Starling in {self._takeover.target.address if self._manager is None else repr(self._manager)}>"
+        return f"<Starling in {self._target.address if self._manager is None else repr(self._manager)}>"
 
 
 class ClientSetting(str):

@@ -33,6 +33,12 @@ class Settings(NamedTuple):
     """That of the takeover, if an earlier bridge has learned it."""
 
 
+def is_closed(source: object) -> bool:
+    """True for a cluster manager or a client of Dask that has begun to close."""
+    status = getattr(source, "status", None)
+    return getattr(status, "name", status) in ("closing", "closed")
+
+
 class Target(NamedTuple):
     """A scheduler that may be Dask's."""
 
@@ -46,6 +52,8 @@ class Target(NamedTuple):
     @classmethod
     def of(cls, given: object, security: object) -> Target | None:
         """The target behind the first argument of `Client`. `None` if that cannot be a Dask cluster."""
+        if isinstance(known := getattr(given, "__dict__", {}).get("_target"), Target):
+            return known
         kinds = type(given).__mro__
         if isinstance(given, (str, type, type(None))) or any(
             kind.__module__.partition(".")[0] == "starling" for kind in kinds
@@ -59,10 +67,9 @@ class Target(NamedTuple):
         if not has_real and importlib.machinery.PathFinder.find_spec("distributed") is None:
             return None
         source: Any = given
-        status = str(getattr(status := getattr(source, "status", ""), "name", status))
         address = getattr(source.scheduler, "address", None) if is_client else source.scheduler_address
         name = type(given).__qualname__
-        if status in ("closing", "closed"):
+        if is_closed(source):
             raise RuntimeError(f"this {name} is closed: create a new one")
         if not address or address == "<Not Connected>":
             raise RuntimeError(f"this {name} has no scheduler yet: start or await it first")

@@ -161,6 +161,22 @@ class DaskHosts:
                 process.send_signal(number)
         return len(chosen)
 
+    def memory(self, host: str) -> int:
+        """The bytes that a container of this host could not reclaim: anonymous and shared memory."""
+        kilobytes, segments = {"Pss_Anon:": 0, "Pss_Shmem:": 0}, {}
+        for process in self.processes(host):
+            with contextlib.suppress(OSError):
+                rollup = Path(f"/proc/{process.pid}/smaps_rollup").read_text()
+                for name, amount, *_ in map(str.split, rollup.splitlines()):
+                    if name in kilobytes:
+                        kilobytes[name] += int(amount)
+                # A segment that no process maps is in no resident set.
+                for path in Path(f"/proc/{process.pid}/fd").iterdir():
+                    with contextlib.suppress(OSError):
+                        if os.readlink(path).startswith("/memfd:"):
+                            segments[path.stat().st_ino] = path.stat().st_blocks * 512
+        return 1024 * kilobytes["Pss_Anon:"] + max(1024 * kilobytes["Pss_Shmem:"], sum(segments.values()))
+
     def traces(self) -> list[str]:
         """Starling's processes and files on all hosts."""
         processes = [f"{host}: {it.pid}" for host in self.hosts for it in with_role(self.processes(host), *OUR_ROLES)]

@@ -85,6 +85,8 @@ class Kubelet:
         self._hosts.write_text("127.0.0.1 localhost\n")
         subprocess.run(["mount", "--bind", self._hosts, "/etc/hosts"], check=True)
         ip("link add pods type bridge", "address add 198.51.100.1/24 dev pods", "link set pods up")
+        self.has_room = True
+        """While this is false, new pods stay pending, as when they wait for a machine or an image."""
         self._count, self._is_closed = 1, False
         self._thread = threading.Thread(target=lambda: asyncio.run(self._run()), daemon=True)
         self._thread.start()
@@ -122,6 +124,8 @@ class Kubelet:
     async def _reconcile(self, api: Any, spec: Any) -> None:
         pod, is_deleted = self.pods.get(spec.name), "deletionTimestamp" in spec.raw["metadata"]
         if pod is None and not is_deleted:
+            if not self.has_room:
+                return
             binding = {"metadata": {"name": spec.name}, "target": {"name": "node"}}
             async with api.call_api("POST", url=f"pods/{spec.name}/binding", namespace="default", json=binding):
                 self._count += 1

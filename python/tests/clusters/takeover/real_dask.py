@@ -117,7 +117,7 @@ class TestBareHosts:
 
     def test_a_second_client_shares_the_takeover(self, client: Client, hosts: DaskHosts) -> None:
         client.publish_dataset(answer=client.submit(abs, -42))
-        with Client(hosts, set_as_default=False) as second:
+        with Client(client.cluster, set_as_default=False) as second:
             assert second.get_dataset("answer").result() == 42
         assert client.submit(abs, -1).result() == 1
         client.unpublish_dataset("answer")
@@ -226,6 +226,8 @@ def test_a_scheduler_that_runs_no_functions_is_named(cluster: Any, monkeypatch: 
 def test_bad_arguments_start_nothing(cluster: Any) -> None:
     with pytest.raises(TypeError, match=r"n_workers: the cluster at tcp://.* is already running"):
         Client(cluster, n_workers=2)
+    with pytest.raises(starling.StarlingError, match=r"use `Client\(distributed\.Client\(address\)\)`"):
+        Client(cluster.scheduler_address, timeout=5)
     threads = distributed.LocalCluster(n_workers=0, processes=False, dashboard_address="127.0.0.1:0")
     with threads, pytest.raises(ValueError, match="has no port"):
         Client(threads)

@@ -96,7 +96,10 @@ def test_scaling_and_lost_pods_lose_no_job(kubelet: Kubelet) -> None:
 
         job = client.map(lambda it: time.sleep(1) or it, range(20))
         job[0].result(TIMEOUT_SECONDS)
+        kubelet.has_room = False
         kubectl("delete", *pods("scheduler"))
+        time.sleep(90)
+        kubelet.has_room = True
         assert client.submit(sum, job).result(3 * TIMEOUT_SECONDS) == 190
     slowly_until(lambda: not kubelet.pods)
 

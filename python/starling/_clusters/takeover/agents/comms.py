@@ -33,7 +33,7 @@ logger: Final = logging.getLogger("distributed.starling")
 
 
 class TakeoverError(Exception):
-    """A failure that another attempt does not remove. The message is for the user."""
+    """A failure other than a lost connection. The message is for the user."""
 
 
 class NoTakeoverError(OSError):

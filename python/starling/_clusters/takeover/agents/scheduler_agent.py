@@ -60,7 +60,7 @@ def create(sources: dict[str, str]) -> Callable[[Any], None]:
     """The function that a client runs on the scheduler."""
 
     def start_starling(dask_scheduler: Any) -> None:
-        if HANDLER not in dask_scheduler.handlers:
+        if HANDLER not in dask_scheduler.handlers and dask_scheduler.status not in (Status.closing, Status.closed):
             SchedulerAgent(dask_scheduler, sources)
 
     return start_starling
@@ -278,7 +278,7 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
         if release.version != (version := self._files.release.version):
             return f"Starling {version} runs in this cluster, and this is {release.version}: use the same release"
         if secret and not secrets.compare_digest(secret, self._secret):
-            return "the cluster was taken over again while this client had no connection: create a new client"
+            return "another client has begun a new takeover while this one had no connection"
         return None
 
     def _describe_for_client(self, release: Release) -> dict[str, Any]:

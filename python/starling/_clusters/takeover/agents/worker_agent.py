@@ -182,17 +182,17 @@ class WorkerAgent(WorkerPlugin):  # type: ignore[misc]
         return options
 
     def _reserved_memory(self) -> int:
-        """The memory that Dask's processes need in any case. The worker can spill its results."""
+        """The memory of Dask's processes. It includes the worker's results, since a node can grow faster than they
+        are spilled."""
         import psutil
 
-        results = getattr(getattr(self._worker.data, "fast", None), "total_weight", 0)
         nanny = 0
         if self._worker.nanny:
             with contextlib.suppress(psutil.Error):
                 # The nannies of one command share a process, whose children are also multiprocessing's helpers.
                 parent = psutil.Process(os.getppid())
                 nanny = min(parent.memory_info().rss // max(len(parent.children()) - 1, 1), self._own_memory())
-        return int(max(self._own_memory() - results, 0) + nanny + _HEADROOM_BYTES)
+        return int(self._own_memory() + nanny + _HEADROOM_BYTES)
 
     async def _scheduler_address(self) -> str:
         """Where the node joins: the scheduler's own port if that is reachable, or else a tunnel."""
