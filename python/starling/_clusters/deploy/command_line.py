@@ -81,7 +81,7 @@ def _parser(role: str) -> argparse.ArgumentParser:
         # A lifetime in seconds, which counts from the start of the process of a batch job's script.
         parser.add_argument("--job-lifetime", dest="--job-lifetime", type=float, help=argparse.SUPPRESS)
         parser.add_argument("--job-pid", dest="--job-pid", type=_job_pid, help=argparse.SUPPRESS)
-    parser.add_argument("--python", dest="--python", metavar="PATH", help="The interpreter with the package starling.")
+    parser.add_argument("--python", dest="--python", metavar="PATH", help="The interpreter that has Starling.")
     return parser
 
 

@@ -50,7 +50,7 @@ def find_binary() -> str:
     found = shutil.which("starling", path=os.pathsep.join(directories)) or shutil.which("starling")
     if found is None:
         raise errors.StarlingError(
-            f"the program 'starling' is neither in {', '.join(directories)} nor in PATH: install the package with pip, "
+            f"the program 'starling' is neither in {', '.join(directories)} nor in PATH: install Starling again, "
             "or name the program in STARLING_PROGRAM"
         )
     return found
