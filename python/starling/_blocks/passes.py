@@ -16,4 +16,5 @@ def rewrite_blocks(graph: TaskGraph, target: Target) -> None:
 
         # A journal observes each task by itself.
         fusible = fusible_keys(graph, target) if graph.resume_plan is None else ()
-        Rewriter(graph, fusible, settings.elements_min(), read_settings().mode is Mode.COMPARE).rewrite()
+        compares = read_settings().mode is Mode.COMPARE
+        Rewriter(graph, fusible, settings.elements_min(), compares, target.expected_threads).rewrite()

@@ -26,19 +26,19 @@ class Effect(enum.IntEnum):
 
 _NAMES: Final = {
     Effect.COMPUTES: """builtins:sum cytoolz:count dask:AssignPartitioningIndex.operation dask:Dict.constructor
-        dask:ReadParquetPyarrowFS._table_to_pandas dask:SetIndexBlockwise.operation dask:SortValuesBlockwise.operation
-        dask:_concat dask:_read_csv dask:apply dask:apply_and_enforce dask:assign dask:check_meta dask:concat
-        dask:decode dask:empty_safe_aggregate dask:empty_safe_apply dask:finalize_item dask:identity dask:itemgetter
-        dask:merge_chunk dask:percentiles_summary dask:read_json_chunk dask:reify pandas:read_csv pandas:read_fwf
-        pandas:read_json pandas:read_table starling:SortGroups.operation starling:assign_targets starling:parse_columns
-        starling:run_program starling:shuffle_write toolz:count""",
+        dask:ProhibitReuse._identity dask:ReadParquetPyarrowFS._table_to_pandas dask:SetIndexBlockwise.operation
+        dask:SortValuesBlockwise.operation dask:_concat dask:_read_csv dask:apply dask:apply_and_enforce dask:assign
+        dask:check_meta dask:concat dask:decode dask:empty_safe_aggregate dask:empty_safe_apply dask:finalize_item
+        dask:identity dask:itemgetter dask:merge_chunk dask:percentiles_summary dask:read_json_chunk dask:reify
+        pandas:read_csv pandas:read_fwf pandas:read_json pandas:read_table starling:SortGroups.operation
+        starling:assign_targets starling:parse_columns starling:run_program starling:shuffle_write toolz:count""",
     Effect.READS: """dask:FusedParquetIO._load_multiple_files dask:ORCFunctionWrapper dask:ParquetFunctionWrapper
         dask:ReadParquetPyarrowFS._fragment_to_table dask:file_to_blocks dask:getter dask:getter_inline
         dask:getter_nofancy dask:read_block_from_file dask:read_json_file""",
     Effect.WRITES: """dask:ArrowDatasetEngine.aggregate_metadata dask:ArrowDatasetEngine.write_metadata
         dask:ArrowORCEngine.write_partition dask:ToParquetFunctionWrapper dask:_pd_to_hdf dask:_to_sql_chunk
         dask:_to_textfiles_chunk dask:_write_avro_part dask:_write_csv dask:load_store_chunk dask:store_chunk
-        dask:write_json_partition numpy:save xarray:_finalize_store""",
+        dask:write_json_partition numpy:save starling:_finish_write xarray:_finalize_store""",
 }
 """By the package and the qualified name of a function, or of the class of a callable object."""
 _BY_NAME: Final = {name: effect for effect, names in _NAMES.items() for name in names.split()}

@@ -6,8 +6,10 @@ import math
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
-from dask._task_spec import GraphNode, convert_legacy_graph
+from dask._task_spec import GraphNode, Task, convert_legacy_graph
 from dask.highlevelgraph import HighLevelGraph
+
+from starling._dask_compat.flat_tasks import flatten_task
 
 Graph = Mapping[Any, GraphNode]
 
@@ -37,7 +39,28 @@ def largest_block_bytes(graph: Any) -> int:
     sizes = (
         math.prod(it["chunksize"]) * it["dtype"].itemsize for it in arrays if it.get("chunk_type") == "numpy.ndarray"
     )
-    return int(max((size for size in sizes if not math.isnan(size)), default=0))
+    expanded = (_guess_block_bytes(it) for name, it in graph.layers.items() if str(name).startswith("finalize-hlg"))
+    return int(max((size for size in (*sizes, *expanded) if not math.isnan(size)), default=0))
+
+
+def _guess_block_bytes(tasks: Graph) -> int:
+    """For an array that is the argument of a delayed call, as in `to_zarr(compute=False)`. Dask has expanded its
+    layers, so only the slices that it reads are known. They are taken to be of `float32`."""
+    examples = {key[0]: node for key, node in reversed(list(tasks.items())) if type(key) is tuple and key}
+    flat = (task.literals for node in examples.values() if isinstance(node, GraphNode) and (task := flatten_task(node)))
+    reads = (it for it in flat if any(getattr(each, "__name__", None) == "getter" for each in filter(callable, it)))
+    indexes = (it for literals in reads for it in literals if type(it) is tuple and it and all(map(_is_range, it)))
+    return 4 * max((math.prod(it.stop - it.start for it in index) for index in indexes), default=0)
+
+
+def _is_range(value: Any) -> bool:
+    return type(value) is slice and type(value.start) is type(value.stop) is int
+
+
+def unwrap_copy(node: Any) -> Any:
+    """The node inside the identity task with which Dask copies the graph of a delayed call's argument."""
+    is_copy = type(node) is Task and getattr(node.func, "__qualname__", None) == "ProhibitReuse._identity"
+    return node.args[0] if is_copy else node
 
 
 def lower_graph(dsk: Mapping[Any, Any], keys: Any) -> Lowered:

@@ -144,6 +144,8 @@ def check(seed, folder, scheduler):
 
         def compute(scheduler):
             try:
+                if seed % 5 == 4:
+                    return dask.compute(*map(dask.delayed(lambda it: it), collections), scheduler=scheduler)
                 return dask.compute(*collections, scheduler=scheduler)
             except Exception as error:
                 return error

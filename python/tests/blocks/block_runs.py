@@ -13,7 +13,7 @@ import numpy as np
 from dask.core import flatten
 
 import starling.dask
-from starling import Client
+from starling import Client, _os
 from starling._blocks import interpreter
 from starling._blocks.engine.passes import force
 from starling._core import kernel_library
@@ -42,7 +42,7 @@ def load_kernels():
     if kernel_library.descriptor < 0:
         with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
             library = client.submit(read).result()
-        kernel_library.receive(os.memfd_create("kernels"))
+        kernel_library.receive(_os.create_shared_file())
         os.write(kernel_library.descriptor, library)
 
 

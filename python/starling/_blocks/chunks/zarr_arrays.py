@@ -32,6 +32,7 @@ class ZarrChunks:
         require(not (reason := block_functions.why_unknown("zarr")), str(reason))
         self._array, self._store, metadata = array, array.store, array.metadata
         require(class_name(self._store) in _STORES, f"the store is a {type(self._store).__name__}")
+        self.is_remote = class_name(self._store) != _LOCAL_STORE
         try:
             self._chunks = array.chunks
             require(array.shards is None, "the array has shards")
@@ -58,17 +59,16 @@ class ZarrChunks:
 
     def announce(self, index: Any) -> bool:
         """Lets the task's fetcher request the chunks ahead. False for a local store."""
-        if is_remote := class_name(self._store) != _LOCAL_STORE:
+        if self.is_remote:
             keys = (self._key(piece.position) for piece in Box(index, self._array.shape, self._chunks).pieces())
             with task_fetcher() as fetcher:
                 fetcher.expect(self._store, keys, math.prod(self._chunks) * self._array.dtype.itemsize)
-        return is_remote
+        return self.is_remote
 
     def read(self, index: Any) -> Any:
         def decode(position: tuple[int, ...], target: Any) -> None:
             key = self._key(position)
-            is_local = class_name(self._store) == _LOCAL_STORE
-            data = self._read_file(key) if is_local else fetcher.get(self._store, key, target.nbytes)
+            data = fetcher.get(self._store, key, target.nbytes) if self.is_remote else self._read_file(key)
             if data is not None:
                 return codecs.decode(self._codec, data, target)
             require(getattr(self._array.config, "read_missing_chunks", True), "a chunk is missing")
@@ -99,7 +99,7 @@ class ZarrChunks:
         is_numcodecs = self._compressor is None or array.metadata.zarr_format == 2
         compressor = self._compressor if is_numcodecs else block_functions.compressor_of(self._compressor)
         require(is_numcodecs or compressor is not None, f"the compressor is {self._codec}")
-        require(class_name(self._store) == _LOCAL_STORE or box.shape == self._chunks, "zarr-python writes concurrently")
+        require(not self.is_remote or box.shape == self._chunks, "zarr-python writes concurrently")
         pieces, values = list(box.pieces()), passes.force(block)
         for position, in_chunk, in_box in pieces:
             ends = (

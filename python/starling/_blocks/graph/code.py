@@ -13,7 +13,9 @@ from starling._blocks.program import Call
 from starling._blocks.rules.table import is_worthwhile
 from starling._dask_compat.block_functions import name_of
 from starling._dask_compat.flat_tasks import FlatTask, Kind, Structure, flatten_task
+from starling._dask_compat.graphs import Task
 from starling._dask_compat.lazy_tasks import ChainTask, LayerTask
+from starling._dask_compat.lowered import unwrap_copy
 
 
 class Instruction(NamedTuple):
@@ -95,6 +97,8 @@ class Compiler:
 
     def compile(self, node: Any) -> Step | None:
         """`None` if the node is of an unknown form, or takes a future."""
+        if type(inner := unwrap_copy(node)) is Task:
+            node = inner
         if type(node) is ChainTask and not node.merges_slices():
             steps = {task.key: step for task in node.tasks if (step := self.compile(task))}
             return self.join(steps, [node.tasks[-1].key]) if len(steps) == len(node.tasks) else None

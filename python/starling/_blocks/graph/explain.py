@@ -20,6 +20,7 @@ from starling._blocks.rules import groups, storage
 from starling._blocks.rules.table import is_worthwhile, rule_of
 from starling._blocks.settings import why_not_applied
 from starling._dask_compat import block_functions, graphs
+from starling._dask_compat.lowered import unwrap_copy
 from starling._graph.culling import needed_nodes
 from starling._graph.graph import TaskGraph, layer_of
 
@@ -53,7 +54,7 @@ def explain(collections: Sequence[Any]) -> str:
 
 def _judge_step(step: Step, graph: TaskGraph) -> Iterator[tuple[str, str]]:
     """The name and the verdict of each function that a task calls."""
-    inputs = (getattr(graph.nodes.get(key), "value", None) for key in step.inputs)
+    inputs = (getattr(unwrap_copy(graph.nodes.get(key)), "value", None) for key in step.inputs)
     values = [*inputs, *step.literals, *[None] * len(step.code.instructions)]
     for instruction in step.code.instructions:
         function, *arguments = (values[at] for at in instruction.operands)

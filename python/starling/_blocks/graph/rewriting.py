@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import functools
 import operator
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any
 
+from starling._blocks.graph.batching import batch_remote_reads
 from starling._blocks.graph.code import Code, Compiler, Step
 from starling._blocks.graph.hoisting import hoist_invariants
 from starling._blocks.graph.ordering import order_by_depth, order_region
@@ -30,9 +31,16 @@ def compile_tasks(graph: TaskGraph, compiler: Compiler) -> Iterator[tuple[Key, S
 
 
 class Rewriter:
-    """Only the `fusible` tasks may run as a part of another."""
+    """Only the `fusible` tasks may run as a part of another. Without `count_threads`, reads are not batched."""
 
-    def __init__(self, graph: TaskGraph, fusible: Collection[Key], size_min: int, compares: bool) -> None:
+    def __init__(
+        self,
+        graph: TaskGraph,
+        fusible: Collection[Key],
+        size_min: int,
+        compares: bool,
+        count_threads: Callable[[], int] | None = None,
+    ) -> None:
         self._graph, self._options, self._compiler = graph, (size_min, compares), Compiler()
         self._programs: dict[Any, Program] = {}
         self._keeps_size = functools.cache(keeps_size)
@@ -41,7 +49,10 @@ class Rewriter:
         self._hoisted = set(hoist_invariants(steps, pure))
         self._inputs = order_by_depth(self._find_inputs())
         self._kept = {*graph.outputs, *graph.splits, *graph.retained, *self._hoisted}
-        self.regions = find_regions(self._inputs, {key: steps[key] for key in pure}, self._kept, graph.block_bytes // 4)
+        mergeable = {key: steps[key] for key in pure}
+        self.regions = find_regions(self._inputs, mergeable, self._kept, graph.block_bytes // 4)
+        if count_threads is not None:
+            self.regions = batch_remote_reads(graph, self.regions, self._inputs, mergeable, count_threads)
         self._region_of = {key: number for number, keys in enumerate(self.regions) for key in keys}
         # For each result that leaves its task or region, the tasks that take it.
         self._readers: dict[Key, list[Key]] = {key: [] for key in self._kept}

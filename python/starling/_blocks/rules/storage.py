@@ -63,6 +63,15 @@ def announce(*args: Any) -> bool:
         return False
 
 
+def is_remote(*args: Any) -> bool:
+    """True for a read whose chunks are fetched ahead."""
+    try:
+        chunks = plan_read(*args).chunks
+    except Exception:
+        return False
+    return isinstance(chunks, ZarrChunks) and chunks.is_remote
+
+
 def read(_: Any, *args: Any, **options: Any) -> Any:
     chunks, selection, decoders = plan_read(*args, **options)
     block = chunks.read(selection)
