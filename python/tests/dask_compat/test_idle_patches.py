@@ -78,6 +78,7 @@ def call_all_targets() -> None:
         frame.shuffle("n", shuffle_method="tasks").sort_values("key").key.cumsum(),
         frame.set_index("key").n.cumsum(),
         frame.n.sum() + 1,
+        frame.groupby("n").key.median(shuffle_method="tasks"),
         times.resample("D").sum(),
     )
     frame.persist().to_parquet("parts", partition_on="n")
