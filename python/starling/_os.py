@@ -41,6 +41,7 @@ IO_BYTES_MAX: Final = 1 << 30
 _MFD_CLOEXEC: Final = 1
 _MFD_ALLOW_SEALING: Final = 2
 _F_SETSIG: Final = 10
+_SYS_PIDFD_OPEN: Final = 434
 _F_ADD_SEALS: Final = 1033
 _ALL_SEALS: Final = 0b1111
 
@@ -137,6 +138,13 @@ def kill_group_on_close(pipe: int) -> None:
     fcntl.fcntl(pipe, fcntl.F_SETOWN, -os.getpgrp())
     fcntl.fcntl(pipe, _F_SETSIG, signal.SIGKILL)
     fcntl.fcntl(pipe, fcntl.F_SETFL, fcntl.fcntl(pipe, fcntl.F_GETFL) | os.O_ASYNC)
+
+
+def open_pidfd(process: int) -> int:
+    """Linux's `pidfd_open`. The descriptor is readable once the process has exited."""
+    if (descriptor := int(libc.syscall(_SYS_PIDFD_OPEN, process, 0))) < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor
 
 
 def wait_or_kill(process: subprocess.Popen[bytes], seconds: float) -> None:

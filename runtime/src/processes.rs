@@ -142,9 +142,10 @@ impl UsageMeter {
 
     /// The CPU times, and the memory of all processes that have no owner.
     fn sample(&mut self, owners: &BTreeMap<u32, NodeId>) -> (Option<CpuTimes>, u64) {
-        let times = self.list.scan();
+        let times = self.list.scan(owners);
         let unowned = times.iter().flat_map(|times| times.children.keys()).filter(|child| !owners.contains_key(child));
-        let nbytes = distinct_resident_bytes().unwrap_or(0) + unowned.map(|child| tree_bytes(*child)).sum::<u64>();
+        let trees = unowned.map(|child| tree_of(*child, |process| !owners.contains_key(process)));
+        let nbytes = distinct_resident_bytes().unwrap_or(0) + trees.map(bytes_of).sum::<u64>();
         (times, nbytes)
     }
 
@@ -189,8 +190,9 @@ struct ProcessList {
 }
 
 impl ProcessList {
-    /// The CPU times of this process and its descendants.
-    fn scan(&mut self) -> Option<CpuTimes> {
+    /// The CPU times of this process and its descendants. One that has an owner counts as a child, even if a fork
+    /// server is its parent.
+    fn scan(&mut self, owners: &BTreeMap<u32, NodeId>) -> Option<CpuTimes> {
         // The CPU time of an exiting process moves to its parent, which was already read, so scan again.
         (0..SCANS_MAX).find_map(|_| {
             let processes = self.with_descendants()?;
@@ -199,7 +201,8 @@ impl ProcessList {
             // For each descendant, the child of this process from which it descends.
             let mut roots = BTreeMap::new();
             for process in descendants {
-                let root = *roots.get(self.parents.get(process)?).unwrap_or(process);
+                let inherited = roots.get(self.parents.get(process)?).filter(|_| !owners.contains_key(process));
+                let root = *inherited.unwrap_or(process);
                 roots.insert(*process, root);
                 let time = ProcessStat::of(*process)?.cpu_time;
                 times.total += time;
@@ -249,7 +252,10 @@ pub fn tree_bytes(process: u32) -> u64 {
     if is_portable() {
         return usage::of_tree(process).map_or(0, |tree| tree.memory_bytes);
     }
-    let tree = tree_of(process);
+    bytes_of(tree_of(process, |_| true))
+}
+
+fn bytes_of(tree: Vec<u32>) -> u64 {
     let resident = |process| ProcessStatus::of(process)?.anonymous_bytes();
     match tree[..] {
         [only] => resident(only).unwrap_or(0),
@@ -265,14 +271,15 @@ pub fn tree_cpu_time(process: u32) -> Duration {
     if is_portable() {
         return usage::of_tree(process).map_or(Duration::ZERO, |tree| tree.cpu_time);
     }
-    tree_of(process).into_iter().filter_map(ProcessStat::of).map(|stat| stat.cpu_time).sum()
+    tree_of(process, |_| true).into_iter().filter_map(ProcessStat::of).map(|stat| stat.cpu_time).sum()
 }
 
-fn tree_of(process: u32) -> Vec<u32> {
+/// A process and its descendants, without the branches that begin at one that is not included.
+fn tree_of(process: u32, is_included: impl Fn(&u32) -> bool) -> Vec<u32> {
     let mut tree = vec![process];
     let mut index = 0;
     while let Some(&parent) = tree.get(index).filter(|_| index < TREE_MAX) {
-        tree.extend(proc::children_of(parent));
+        tree.extend(proc::children_of(parent).into_iter().filter(&is_included));
         index += 1;
     }
     tree

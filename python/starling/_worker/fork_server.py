@@ -8,6 +8,7 @@ the modules that it has.
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import gc
 import importlib
 import os
@@ -21,6 +22,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from starling import _os
 from starling._clusters.deploy.program import IMPORTS_VARIABLE
 
 assert sys.platform == "linux"
@@ -35,7 +37,10 @@ def serve(node: socket.socket) -> socket.socket:
     """Returns only in a child, with its socket to the node."""
     handlers = {number: signal.signal(number, signal.SIG_IGN) for number in _IGNORED_SIGNALS}
     try:
-        os.close(os.pidfd_open(os.getpid()))
+        # An import may hang. The node sends nothing until they are done, so only its exit has this effect.
+        flags = fcntl.fcntl(node, fcntl.F_GETFL)
+        _os.kill_group_on_close(node.fileno())
+        os.close(_os.open_pidfd(os.getpid()))
         for name in os.environ[IMPORTS_VARIABLE].split(","):
             with contextlib.suppress(ModuleNotFoundError):
                 importlib.import_module(name.strip())
@@ -45,6 +50,7 @@ def serve(node: socket.socket) -> socket.socket:
         # The children share these pages until they write to them, as a collection would.
         gc.freeze()
         sys.stdout.flush()
+        fcntl.fcntl(node, fcntl.F_SETFL, flags)
         node.sendall(b"\1")
     except Exception:
         # The node starts processes by themselves, where a task reports the error of an import.
@@ -112,7 +118,7 @@ class _Server:
             os.close(status_socket)
             return False
         os.setpgid(child, child)
-        self._when_readable(os.pidfd_open(child), lambda: self._report_exit(child, status_socket))
+        self._when_readable(_os.open_pidfd(child), lambda: self._report_exit(child, status_socket))
         _send(status_socket, child)
         return False
 

@@ -83,3 +83,18 @@ def test_a_program_with_arrays_shares_their_packages_unless_those_have_threads(m
     sys.modules["xarray"] = None
     assert shared_imports({}).startswith("dask.array,pandas,xarray,zarr,")
     assert shared_imports({"OMP_NUM_THREADS": "4"}) == ""
+
+
+def test_a_forked_process_counts_only_for_its_own_worker():
+    def hold():
+        sys.held = b"x" * (400 << 20)
+
+    with start() as client:
+        first, second = sorted(client.run(describe))
+        client.submit(hold, workers=first).result()
+
+        def megabytes(worker):
+            return client.scheduler_info()["workers"][worker]["metrics"]["memory"] >> 20
+
+        until(lambda: megabytes(first) >= 400)
+        assert megabytes(second) < 200
