@@ -120,6 +120,8 @@ pub(crate) enum ProcessRequirement {
     WithMemory(u64),
     /// Any process, without waiting for free memory.
     Immediate,
+    /// The same, but one that holds no results, so that it may be killed.
+    Disposable,
 }
 
 impl PythonHost {
@@ -174,12 +176,9 @@ impl PythonHost {
         sync_blocking(self, node, &worker)?;
         let allocation = worker.current_allocation();
         self.retire_overlapping(worker.node, &allocation);
-        let memory = worker.memory.as_ref().filter(|_| requirement != ProcessRequirement::Immediate);
-        let acquire_idle = || {
-            matches!(requirement, ProcessRequirement::Any | ProcessRequirement::Immediate)
-                .then(|| self.acquire_idle(worker.node, &allocation))
-                .flatten()
-        };
+        let waits_for_memory = !matches!(requirement, ProcessRequirement::Immediate | ProcessRequirement::Disposable);
+        let memory = worker.memory.as_ref().filter(|_| waits_for_memory);
+        let acquire_idle = || self.acquire_idle(worker.node, &allocation, requirement);
         if !memory.is_some_and(|memory| memory.has_queue())
             && let Some(slot) = acquire_idle()
         {
@@ -298,9 +297,14 @@ impl PythonHost {
         Some((processes.idle.remove(index), number))
     }
 
-    fn acquire_idle(&self, node: NodeId, allocation: &Allocation) -> Option<Slot> {
+    fn acquire_idle(&self, node: NodeId, allocation: &Allocation, requirement: ProcessRequirement) -> Option<Slot> {
+        let fits = |process: &Process| match requirement {
+            ProcessRequirement::Any | ProcessRequirement::Immediate => !process.results.has_waiters(),
+            ProcessRequirement::Disposable => process.results.is_empty(),
+            ProcessRequirement::Isolated | ProcessRequirement::WithMemory(_) => false,
+        };
         self.acquire_idle_if(|process| {
-            process.worker.node == node && process.allocation == *allocation && !process.results.has_waiters()
+            process.worker.node == node && process.allocation == *allocation && fits(process)
         })
     }
 

@@ -78,6 +78,8 @@ pub(crate) struct Slot {
     grace: GracePeriod,
     /// `Some` if the current task may be speculated.
     siblings: Option<SiblingGroup>,
+    /// True if the current task is the second copy of one. It must not be suspended: it may wait for the original.
+    pub(crate) is_copy: bool,
     /// The file descriptors to send in the handshake.
     files: Vec<(Kind, OwnedFd)>,
     /// In the portable implementation, keeps these descriptors open until the first task finishes. macOS may discard an
@@ -174,6 +176,7 @@ impl Slot {
             state: TaskState::None,
             grace: GracePeriod::None,
             siblings: None,
+            is_copy: false,
             files,
             files_in_flight: Vec::new(),
             out_of_band: None,
@@ -395,7 +398,7 @@ impl Slot {
     }
 
     fn begin_task(&mut self, task: u64) -> Result<(), HostError> {
-        self.task = task;
+        (self.task, self.is_copy) = (task, false);
         if let Incoming::Routed { frames, router } = &mut self.incoming {
             // Subtasks take precedence over other tasks of their parent's priority.
             router.session.use_cluster(cluster(self.out_of_band.as_ref())?);
@@ -518,6 +521,7 @@ impl Slot {
                 {
                     self.buffered_results.push_back(frame);
                 }
+                Kind::Waits if self.is_copy => return Err(HostError::State("it waits for the cluster".to_owned())),
                 Kind::Waits => {
                     waits.open(frame.flags);
                     if self.state == TaskState::Running {

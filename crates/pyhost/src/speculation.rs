@@ -3,7 +3,7 @@
 //! A task has *stalled* if its process has used almost no CPU time for far longer than its siblings ran. The copy uses
 //! the task's own slot and inputs, so the scheduler knows nothing of it. The first to finish wins, and the other's
 //! process is killed. The original keeps running until then, since it may only be slow. A copy that stalls or fails is
-//! replaced after a longer wait.
+//! replaced after a longer wait. Its exception never counts, since the copying may have caused it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,7 +20,6 @@ use crate::outcome::Outcome;
 use crate::pool::{ProcessRequirement, PythonHost};
 use crate::process::Process;
 use crate::slot::Slot;
-use crate::state::results::Reference;
 use crate::trailer::SiblingGroup;
 use crate::value::PyValue;
 
@@ -68,7 +67,7 @@ pub(crate) fn wait(
         Some(outcome) => outcome,
         None => {
             let watch = StallWatch::new(slot.process());
-            let race = Race { sharing_host, group, watch, copy: None, started: 0, has_raised: false };
+            let race = Race { sharing_host, group, watch, copy: None, started: 0 };
             match race.run(slot, arguments)? {
                 Winner::Original(outcome) => outcome,
                 Winner::Copy(outcome) => return Ok(outcome),
@@ -95,8 +94,6 @@ struct Race<'a> {
     copy: Option<Slot>,
     /// The number of copies that were started.
     started: u32,
-    /// True if a copy has raised an exception. Its cause may have been the copying, so only a second one counts.
-    has_raised: bool,
 }
 
 impl Race<'_> {
@@ -110,6 +107,7 @@ impl Race<'_> {
                 }
                 Err(HostError::Ended { .. } | HostError::OverLimit(_)) if let Some(copy) = self.copy.take() => {
                     *slot = copy;
+                    slot.is_copy = false;
                 }
                 Err(error) => return Err(error),
             }
@@ -132,9 +130,8 @@ impl Race<'_> {
         let Some(mut copy) = self.copy.take() else { return Ok(None) };
         match copy.wait_until(Instant::now(), self.sharing_host) {
             Ok(None) => self.copy = Some(copy),
-            Ok(Some(Outcome::Raised { message, .. })) if !self.has_raised => {
+            Ok(Some(Outcome::Raised { message, .. })) => {
                 tracing::warn!(error = message, "the copy of a stalled task has failed");
-                self.has_raised = true;
                 PythonHost::get()?.after_task(copy);
             }
             Ok(Some(outcome)) => return Ok(Some((copy, outcome))),
@@ -147,8 +144,8 @@ impl Race<'_> {
     fn start_copy(&self, original: &Slot, (call, inputs): &Arguments, stall_time: Duration) -> Option<Slot> {
         // The tasks behind the original must not begin in a process that may be killed.
         recall_forwarded_tasks();
-        // If one has begun, the original has just finished. An input that cannot be pickled is only in its process.
-        if original.has_prefetched_tasks() || Reference::among(inputs).is_some() {
+        // If one has begun, the original has just finished. Results that cannot be pickled would die with its process.
+        if original.has_prefetched_tasks() || !original.process().results.is_empty() {
             return None;
         }
         let task = current_task()?.task;
@@ -156,9 +153,10 @@ impl Race<'_> {
         let start = || {
             let node = CurrentNode::get().ok_or(HostError::NoPython)?;
             // A wait for memory could be a wait for the original.
-            let mut copy = PythonHost::get()?.acquire(&node, ProcessRequirement::Immediate)?;
+            let mut copy = PythonHost::get()?.acquire(&node, ProcessRequirement::Disposable)?;
             copy.run_setup_calls()?;
             copy.start(call, inputs, self.sharing_host)?;
+            copy.is_copy = true;
             Ok::<_, HostError>(copy)
         };
         start().inspect_err(|error| tracing::warn!(%error, "the copy of a stalled task cannot start")).ok()

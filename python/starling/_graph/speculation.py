@@ -1,7 +1,8 @@
 """Finds the tasks of which a worker may start a second copy if they stall. `crates/pyhost/src/speculation.rs` does so.
 
 By default these are the tasks that read with one of Dask's functions, and call only functions that are known to be
-pure. A task that only computes never waits. The annotation `speculative` decides for any task that does not write.
+pure. A task that only computes never waits, and a copy of one with resources would exceed them. The annotation
+`speculative` decides for any task that does not write.
 """
 
 from __future__ import annotations
@@ -17,7 +18,11 @@ from starling._graph.target import Target
 def find_speculative(graph: TaskGraph, target: Target) -> None:
     """Sets `graph.speculative`."""
     annotations = {graph.resolve(key): it for key, it in (graph.annotations.get("speculative") or {}).items()}
+    with_resources = (graph.resolve(key) for key in graph.annotations.get("resources") or ())
     default, finder = graph.options.get("speculative"), EffectFinder()
+    if default is None:
+        default = False if graph.options.get("resources") else None
+        annotations = dict.fromkeys(with_resources, False) | annotations
     inner_steps = {step for steps in graph.groups.values() for step in steps[:-1]}
     # The first task of a layer that does not qualify spares the examination of the others.
     skipped_layers: set[Any] = set()

@@ -27,6 +27,7 @@ from starling._graph.lookup import bind_inputs, look_up_futures
 from starling._graph.order import order_tasks
 from starling._graph.pickling import pickle_tasks
 from starling._graph.pipeline import all_passes, submit_graph
+from starling._graph.speculation import find_speculative
 from starling._graph.splitting import split_outputs
 from starling._graph.steps import Output, ReturnResults, ScatterData, StartActor, Step, SubmitCall
 from starling._graph.submitting import submit_steps
@@ -307,3 +308,19 @@ def test_an_error_releases_the_tasks_that_were_submitted(target: Target) -> None
 def test_the_runners_are_pickled_by_their_released_names() -> None:
     assert [pickle.loads(pickled).__name__ for pickled in _RUNNERS] == ["_run", "_split", "_take"]
     assert all(b"starling.dask" in pickled for pickled in _RUNNERS)
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({}, BLOCKS[:2]),
+        ({"options": {"resources": {"db": 1}}}, []),
+        ({"annotations": {"resources": {BLOCKS[0]: {"db": 1}}}}, BLOCKS[1:2]),
+        ({"options": {"resources": {"db": 1}, "speculative": True}}, BLOCKS),
+    ],
+)
+def test_a_read_with_resources_gets_a_copy_only_on_request(target: Target, fields: Any, expected: list[Any]) -> None:
+    getter = pytest.importorskip("dask.array.core").getter
+    nodes = {key: DaskTask(key, function) for key, function in zip(BLOCKS, (getter, getter, print), strict=True)}
+    find_speculative(graph := TaskGraph(nodes, BLOCKS, **fields), target)
+    assert graph.speculative == set(expected)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import threading
 import time
 from pathlib import Path
 from typing import Any
@@ -15,7 +16,7 @@ import pandas as pd
 import pytest
 from waiting import is_running, until
 
-from starling import Client, TaskTimeout
+from starling import Client, Lock, TaskTimeout
 from starling._graph import pipeline
 
 da = pytest.importorskip("dask.array")
@@ -63,7 +64,7 @@ def submit_after_sibling(client: Client, act: Any, *actions: Any, **options: Any
         return client.submit(task, *actions, workers=worker, pure=False, **options)
 
 
-@pytest.mark.parametrize("actions", [[], [FOREVER], ["raise"], ["crash"]], ids=str)
+@pytest.mark.parametrize("actions", [[], [FOREVER], ["raise", "raise"], ["crash"]], ids=str)
 def test_a_copy_replaces_a_task_that_stalls(client: Client, act: Any, tmp_path: Path, actions: list[Any]) -> None:
     assert submit_after_sibling(client, act, FOREVER, *actions).result() == 2 + len(actions)
     first, *_, winner = processes_of(tmp_path / "log")
@@ -84,9 +85,27 @@ def test_the_original_may_win(client: Client, act: Any, tmp_path: Path) -> None:
     assert is_running(original)
 
 
-def test_the_second_exception_of_a_copy_counts(client: Client, act: Any) -> None:
-    with pytest.raises(ConnectionError, match="3"):
-        submit_after_sibling(client, act, FOREVER, "raise", "raise").result()
+@pytest.mark.linux_only
+def test_a_copy_that_waits_for_the_original_is_ended(client: Client, act: Any, tmp_path: Path) -> None:
+    def locked(*actions: Any) -> int:
+        run = act(*actions)
+        with Lock("speculation"):
+            while len(processes := (tmp_path / "log").read_text().split()) < 2 or Path(f"/proc/{processes[1]}").exists():
+                time.sleep(0.2)
+        return run
+
+    assert submit_after_sibling(client, locked, 0).result() == 1
+
+
+def test_a_process_that_holds_a_result_is_never_killed(client: Client, act: Any, tmp_path: Path) -> None:
+    def hold() -> Any:
+        return threading.Lock(), os.getpid()
+
+    worker = min(client.nthreads())
+    held = client.submit(hold, workers=worker, pure=False)
+    process = client.submit(lambda pair: pair[1], held).result()
+    assert submit_after_sibling(client, act, 3).result() == 1
+    assert processes_of(tmp_path / "log") == [process]
 
 
 def test_a_task_that_computes_gets_no_copy(client: Client, act: Any, tmp_path: Path) -> None:
