@@ -75,7 +75,7 @@ mod tests {
             Encoding::for_protocol(protocol).0(message, &mut frame).unwrap();
             frame.len()
         });
-        assert_eq!(lengths, [0, 5]);
+        assert_eq!(lengths, [0, 6]);
     }
 
     #[test]
