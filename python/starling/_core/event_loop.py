@@ -200,14 +200,14 @@ class LoopOwner:
         callback_timeout: float | str | None = None,
         **kwargs: Any,
     ) -> Any:
-        """Runs a coroutine function on :attr:`loop`, where this object's calls are awaited, and returns its result.
+        """Runs a coroutine function on `loop`, where this object's calls are awaited, and returns its result.
 
         Parameters
         ----------
         func, *args, **kwargs
             The coroutine function and its arguments.
         asynchronous
-            True to return an awaitable immediately. The default is :attr:`asynchronous`.
+            True to return an awaitable immediately. The default is the attribute of that name.
         callback_timeout
             The time after which the call is cancelled, and raises `TimeoutError`.
 

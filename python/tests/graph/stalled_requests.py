@@ -1,7 +1,7 @@
 """Runs jobs on a real S3 server, undisturbed and with one read in a thousand left without a response, and prints how
 much longer they take: `stalled_requests.py [JOB ...] [--rounds N] [--latency SECONDS]`.
 
-It needs SeaweedFS's `weed` in `PATH`, xarray, zarr, s3fs and dask.dataframe, and must run in a network namespace of its
+It needs `minio` in `PATH`, xarray, zarr, s3fs and dask.dataframe, and must run in a network namespace of its
 own: `unshare --map-root-user --net sh -c 'ip link set lo up; python stalled_requests.py'`.
 """
 
@@ -26,8 +26,9 @@ import xarray as xr
 import starling
 
 S3_PORT, PROXY_PORT = 8333, 8334
+KEY = "stalled-requests"
 STALL_PERIOD = 1000
-CHUNKS = 4000
+CHUNKS = 2000
 FILES = 1000
 
 
@@ -59,15 +60,22 @@ def run_proxy(latency, stalls_enabled, reads, stalls):
 
 def options_for(port):
     url = f"http://127.0.0.1:{port}"
-    return {"key": "key", "secret": "secret", "endpoint_url": url, "client_kwargs": {"region_name": "us-east-1"}}
+    return {"key": KEY, "secret": KEY, "endpoint_url": url, "client_kwargs": {"region_name": "us-east-1"}}
 
 
 @contextlib.contextmanager
 def s3_server():
-    keys = {"AWS_ACCESS_KEY_ID": "key", "AWS_SECRET_ACCESS_KEY": "secret"}
+    keys = {"MINIO_ROOT_USER": KEY, "MINIO_ROOT_PASSWORD": KEY, "MINIO_UPDATE": "off", "MINIO_BROWSER": "off"}
     with tempfile.TemporaryDirectory() as folder:
-        command = ["weed", "server", "-s3", "-ip=127.0.0.1", f"-dir={folder}", "-master.volumeSizeLimitMB=500"]
-        server = subprocess.Popen(command, env=os.environ | keys, stderr=subprocess.DEVNULL, cwd=folder)
+        command = [
+            "minio",
+            "server",
+            "--quiet",
+            f"--address=127.0.0.1:{S3_PORT}",
+            f"--certs-dir={folder}",
+            f"{folder}/s3",
+        ]
+        server = subprocess.Popen(command, env=os.environ | keys, stderr=subprocess.DEVNULL)
         try:
             while socket.socket().connect_ex(("127.0.0.1", S3_PORT)):
                 assert server.poll() is None, "the S3 server has exited"

@@ -90,7 +90,9 @@ def test_a_copy_that_waits_for_the_original_is_ended(client: Client, act: Any, t
     def locked(*actions: Any) -> int:
         run = act(*actions)
         with Lock("speculation"):
-            while len(processes := (tmp_path / "log").read_text().split()) < 2 or Path(f"/proc/{processes[1]}").exists():
+            while (
+                len(processes := (tmp_path / "log").read_text().split()) < 2 or Path(f"/proc/{processes[1]}").exists()
+            ):
                 time.sleep(0.2)
         return run
 
