@@ -31,7 +31,9 @@ _NAMES: Final = {
         dask:check_meta dask:concat dask:decode dask:empty_safe_aggregate dask:empty_safe_apply dask:finalize_item
         dask:identity dask:itemgetter dask:merge_chunk dask:percentiles_summary dask:read_json_chunk dask:reify
         pandas:read_csv pandas:read_fwf pandas:read_json pandas:read_table starling:SortGroups.operation
-        starling:assign_targets starling:parse_columns starling:run_program starling:shuffle_write toolz:count""",
+        starling:_convert_table starling:_read_categories starling:_read_part starling:assign_targets
+        starling:block_to_arrow starling:categories_to_arrow starling:frame_to_arrow starling:parse_columns
+        starling:real_dtypes_to_arrow starling:run_program starling:shuffle_write starling:to_arrow toolz:count""",
     Effect.READS: """dask:FusedParquetIO._load_multiple_files dask:ORCFunctionWrapper dask:ParquetFunctionWrapper
         dask:ReadParquetPyarrowFS._fragment_to_table dask:file_to_blocks dask:getter dask:getter_inline
         dask:getter_nofancy dask:read_block_from_file dask:read_json_file""",

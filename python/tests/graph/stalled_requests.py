@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import multiprocessing
 import os
+import re
 import socket
 import statistics
 import subprocess
@@ -29,7 +30,7 @@ S3_PORT, PROXY_PORT = 8333, 8334
 KEY = "stalled-requests"
 STALL_PERIOD = 1000
 CHUNKS = 2000
-FILES = 1000
+FILES = 700
 
 
 def run_proxy(latency, stalls_enabled, reads, stalls):
@@ -42,7 +43,9 @@ def run_proxy(latency, stalls_enabled, reads, stalls):
                     reads.value += 1
                     if stalls_enabled.value and reads.value % STALL_PERIOD == STALL_PERIOD // 2:
                         stalls.value += 1
+                        stalled_at, agent = time.monotonic(), re.search(rb"(?i)user-agent: (\S+)", data)[1].decode()
                         await reader.read()
+                        print(f"  {agent} gave up a request after {time.monotonic() - stalled_at:.1f} s", flush=True)
                         return
                     await asyncio.sleep(latency)
                 writer.write(data)

@@ -14,6 +14,8 @@ import dask.bag
 import numpy as np
 import pandas as pd
 import pytest
+from fsspec.implementations.dirfs import DirFileSystem
+from fsspec.implementations.local import LocalFileSystem
 from waiting import is_running, until
 
 from starling import Client, Lock, TaskTimeout
@@ -208,3 +210,11 @@ def test_a_delayed_call_is_speculative_only_by_annotation(count_speculative: Any
     with dask.annotate(speculative=True):
         annotated = dask.delayed(abs)(-1)
     assert count_speculative([annotated, dask.delayed(abs)(-2)]) == 1
+
+
+@pytest.mark.full_program
+def test_the_tasks_that_read_for_the_engine_are_speculative(count_speculative: Any, tmp_path: Path) -> None:
+    dd.from_pandas(pd.DataFrame({"a": range(8)}), 2).to_parquet(tmp_path, compute_kwargs={"scheduler": "sync"})
+    files = DirFileSystem(str(tmp_path.parent), LocalFileSystem())
+    with dask.config.set({"starling.native": "require", "starling.native-min-size": 0}):
+        assert count_speculative(dd.read_parquet(tmp_path.name, filesystem=files).a.sum()) == 2
