@@ -111,6 +111,11 @@ def is_decomposable(grouping: Any) -> bool:
     return bool(getattr(grouping, "_is_decomposable", True))
 
 
+def chunk_meta(grouping: Any) -> Any:
+    """The partial groups of an empty partition."""
+    return grouping._meta_chunk
+
+
 def fused_operands(expr: Any) -> list[Any]:
     """The expressions directly inside a fused one, beginning with its result. Empty for any other."""
     return list(expr.operand("exprs")) if isinstance(expr, _Fused) else []

@@ -8,7 +8,7 @@ from typing import Any
 
 import pandas as pd
 
-from starling._dask_compat.expressions import GroupByBase, NLargest, NUnique, plain_column_projection
+from starling._dask_compat.expressions import GroupByBase, NLargest, NUnique, chunk_meta, plain_column_projection
 from starling._dask_compat.frames import concat_partitions
 from starling._frames.expressions import Expr, as_list, is_expr, operation_of, options_of
 from starling._frames.task_order import TOP_K_ENDS, TopK, is_pandas, may_adjust
@@ -59,7 +59,7 @@ def _numbered_levels(expr: Expr) -> list[Any]:
 def grouping_meta(by_dask: Any, expr: Expr) -> Any:
     if not (numbers := _numbered_levels(expr)):
         return by_dask(expr)
-    return _with_level_aliases(numbers, expr.aggregate, [expr._meta_chunk], **expr.aggregate_kwargs).iloc[:0]
+    return _with_level_aliases(numbers, expr.aggregate, [chunk_meta(expr)], **expr.aggregate_kwargs).iloc[:0]
 
 
 def lower_numbered_keys(lower: Any, expr: Expr) -> Expr:
