@@ -129,3 +129,10 @@ def test_a_bad_block_raises_the_error_of_dask(tmp_path):
     (tmp_path / "1000.csv").write_text("mixed,same,n\na,x,\n")
     with pytest.raises(ValueError, match="Mismatched dtypes"):
         sums(dd.read_csv(tmp_path / "*.csv", dtype=DTYPES)).compute()
+
+
+@pytest.mark.parametrize("rows", ["parquet"], indirect=True)
+def test_a_step_that_has_run_needs_no_second_check_of_its_source(rows):
+    # The step's dtype is not that of `meta`, so a new plan takes its stored rows.
+    with dask.config.set({"starling.native": "require"}):
+        check(rows.assign(capped=rows.n.where(rows.n > 3, float("inf")))[rows.n != 5])
