@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import functools
+import itertools
 import logging
+import math
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -15,13 +17,14 @@ from starling._blocks.decline import Declined
 from starling._blocks.engine.lazy import Lazy, Partial
 from starling._blocks.engine.passes import can_report_errors, force
 from starling._blocks.program import Program
-from starling._blocks.rules import storage
+from starling._blocks.rules import elementwise, storage
 from starling._blocks.rules.table import COMPOSED, WRITE, Rule, rule_of
 from starling._dask_compat.block_functions import is_toolz, name_of
 from starling._protocol.task_keys import step_reporter
 from starling.errors import FutureCancelledError, NativeError
 
 _logger: Final = logging.getLogger("starling.blocks")
+_BROADCASTING: Final = (elementwise.operator, elementwise.ufunc)
 _SHARED_COST_MAX: Final = 5
 """A block that several calls take is computed again in each of their passes, unless it costs more than this."""
 
@@ -83,7 +86,7 @@ class _Interpreter:
         while type(function) is functools.partial:
             function, args, kwargs = function.func, [*function.args, *args], function.keywords | kwargs
         rule = rule_of(function)
-        if rule is not None and (rule.is_for_any_size or self._has_large_block(args)) and can_report_errors():
+        if rule is not None and (rule.is_for_any_size or self._is_large(rule, args)) and can_report_errors():
             try:
                 if not checks.why_disabled(rule, None if rule is COMPOSED else function):
                     return self._apply(rule, function, args, kwargs)
@@ -109,11 +112,14 @@ class _Interpreter:
                 raise NativeError(f"the native form of {name_of(function) or function} differs: {problem}")
         return result
 
-    def _has_large_block(self, values: Sequence[Any]) -> bool:
-        """Of partial results, it looks at the first one."""
+    def _is_large(self, rule: Rule, values: Sequence[Any]) -> bool:
+        """True if an argument is large, or the outer product of two. Of partial results, it looks at the first one."""
         for value in values:
             while isinstance(value, (list, tuple, dict)) and value:
                 value = list(value.values())[-1] if isinstance(value, dict) else value[0]
             if type(value) is Lazy or (type(value) is np.ndarray and value.size >= self._size_min):
                 return True
-        return False
+        if rule.replace not in _BROADCASTING or list(map(type, values)) != [np.ndarray] * 2:
+            return False
+        lengths = itertools.zip_longest(values[0].shape[::-1], values[1].shape[::-1], fillvalue=1)
+        return bool(math.prod(map(max, lengths)) >= self._size_min)

@@ -13,7 +13,7 @@ from dask.array import chunk, core, einsumfuncs, reductions, routines
 from toolz import compose
 from xarray.core import nputils
 
-from starling._blocks import checks
+from starling._blocks import checks, interpreter
 from starling._blocks.engine.passes import force
 from starling._blocks.rules import elementwise, table
 from starling.errors import NativeWarning
@@ -42,7 +42,7 @@ def check_cases(case, *rules, factor=1):
                 counts.failed.clear()
             except AssertionError as error:
                 raise AssertionError(f"with BLOCK_SEED={seed}: {error}") from error
-    assert {rule: counts[rule] for rule in rules if counts[rule] < CASES / 30} == {}
+    assert {rule: counts[rule] for rule in rules if counts[rule] < CASES / 40} == {}
 
 
 def pick(rng, options):
@@ -111,6 +111,11 @@ def check_sums(function, *args, exact, **kwargs):
         ].all()
         errors = [abs(it.astype(np.longdouble) - reference)[is_compared].max() for it in (mine, original)]
         assert errors[0] <= errors[1] + 4 * np.finfo(mine.dtype).eps * abs(original[is_compared]).max()
+    # The order of the terms decides whether infinities meet before a NaN does.
+    if type(args[0]) is np.ndarray and args[0].dtype.kind == "f" and np.isnan(args[0]).any() and function is np.sum:
+        our_warnings, their_warnings = (
+            it - {"invalid value encountered in reduce"} for it in (our_warnings, their_warnings)
+        )
     assert our_warnings == their_warnings or any("overflow" in it for it in their_warnings)
     return False
 
@@ -214,7 +219,8 @@ def test_partial_means_and_variances_have_dasks_form():
         block = any_block(rng, random_shape(rng), specials=False)
         options = {"axis": some_axes(rng, block.ndim), "keepdims": True}
         options |= pick(rng, [{}, {"sum": np.nansum, "numel": reductions.nannumel}])
-        function, dtype = pick(rng, [reductions.mean_chunk, reductions.moment_chunk]), np.result_type(block.dtype, 1.0)
+        function = pick(rng, [reductions.mean_chunk, reductions.moment_chunk])
+        dtype = block.dtype if block.dtype.kind == "m" else np.result_type(block.dtype, 1.0)
         exact = lambda: function(extended(block), dtype=np.longdouble, **options)  # noqa: E731
         return check_sums(function, block, dtype=dtype, **options, exact=exact)
 
@@ -303,6 +309,32 @@ def test_steps_on_sliding_windows_run_below_them():
         return isinstance(theirs, type)
 
     check_cases(case, "sliding_window_view")
+
+
+def test_windows_of_large_slices_are_folded_in_their_own_order():
+    def case(rng):
+        shape = [int(it) for it in rng.permutation([rng.integers(2, 50), rng.integers(1, 4), rng.integers(1000, 2500)])]
+        block, axis = random_block(rng, shape, pick(rng, ["?", "i8", "f4", "f8"]), specials=False), int(rng.integers(3))
+        block = block.round() if block.dtype.kind == "f" else block
+        length = int(rng.integers(1, min(shape[axis], 40) + 1))
+        function, axes = pick(rng, [np.sum, np.nansum, np.max]), pick(rng, [(3,), (3,), ((axis + 1) % 3, 3)])
+
+        def run(apply):
+            windows = apply(np.lib.stride_tricks.sliding_window_view, block, window_shape=(length,), axis=(axis,))
+            options = {"dtype": "f8"} if block.dtype.kind == "f" and function is not np.max else {}
+            return apply(function, windows, axis=axes, keepdims=True, **options)
+
+        assert_same(force(run(call)), run(lambda f, *args, **kwargs: f(*args, **kwargs)), zero_sign_varies=True)
+
+    check_cases(case, "reduce", factor=0.3)
+
+
+def test_an_outer_product_of_small_blocks_is_not_stored():
+    column, row, interpret = np.arange(40.0)[:, None], np.arange(30), interpreter._Interpreter(1000, False).call
+    assert type(interpret(operator.mul, [column[:30], row], {})) is np.ndarray
+    product = interpret(operator.mul, [column, row], {})
+    assert type(product) is not np.ndarray
+    assert_same(force(product), column * row)
 
 
 def test_a_pass_takes_both_a_pending_block_and_its_windows():

@@ -94,6 +94,19 @@ def test_labels_that_are_codes_give_what_their_factorization_gives():
         assert counts["chunk_reduce"] == 1
 
 
+def test_runs_of_labels_of_any_length_are_folded_as_flox_does():
+    def case(rng):
+        lengths = rng.integers(1, pick(rng, [2, 9, 70, 3000]), 5000)
+        labels = np.repeat(rng.integers(-1, 9, 5000), lengths)[:5000]
+        block = random_block(rng, (2, 5000), pick(rng, ["f4", "f8", "i8"]), specials=False).round().copy()
+        options = {"func": ("nansum", "nanlen", "max"), "fill_value": (0, 0, -9), "dtype": ("f8", "i8", block.dtype)}
+        options |= {"expected_groups": pd.RangeIndex(8), "axis": (1,), "reindex": True}
+        reduce = functools.partial(flox.core.chunk_reduce, block, labels, **options)
+        np.testing.assert_array_equal(checks.force(call(reduce))["intermediates"], reduce()["intermediates"])
+
+    check_cases(case, "chunk_reduce", factor=0.3)
+
+
 def numbaggs_median_keeps_its_bits():
     def case(rng):
         block = any_block(rng, random_shape(rng, 3), ["f4", "f8"], specials=False)

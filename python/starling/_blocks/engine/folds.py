@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 import numpy as np
@@ -31,17 +32,23 @@ def fold(
     skips_nan: bool,
     count_dtype: Any = None,
     groups: Groups | None = None,
-    narrow_dtype: Any = None,
 ) -> tuple[Any, Any]:
-    """The result in the block's dtype or in `narrow_dtype`, and with a `count_dtype` the number of elements that are
-    not NaN. An extreme of only NaN is NaN."""
+    """The result in the block's dtype, and with a `count_dtype` the number of elements that are not NaN. An extreme of
+    only NaN is NaN."""
     dtype = block.dtype
     require(kind is not Fold.SUM or dtype.kind != "b", "a sum of booleans is a logical or")
     wide = block if dtype.kind == "f" or dtype == np.uint64 else cast(block, np.int64)
-    values = _allocate(block, axes, narrow_dtype or dtype, groups)
+    values = _allocate(block, axes, dtype, groups)
     counts = None if count_dtype is None else _allocate(block, axes, count_dtype, groups)
     passes.reduce(wide, axes, kind, skips_nan, values, counts, groups)
     return values, counts
+
+
+def count_true(block: Any, axes: tuple[int, ...]) -> Any:
+    """The sum of a boolean block, in the smallest dtype."""
+    counts = _allocate(block, axes, count_dtype_for(math.prod(block.shape[at] for at in axes), np.int64), None)
+    passes.reduce(block, axes, Fold.SUM, False, None, counts)
+    return counts
 
 
 def _allocate(block: Any, axes: tuple[int, ...], dtype: Any, groups: Groups | None) -> Any:

@@ -27,6 +27,8 @@ _COSTS: Final = dict.fromkeys(("divide", "sqrt", "reciprocal"), 3) | dict.fromke
     1,
 )
 _OTHER_COST: Final = 16
+_SLOW_FOR_CONSTANTS: Final = ("fmax", "fmin", "maximum", "minimum")
+"""Their loops gather an operand whose stride is 0, which takes ten times as long as to read it from a tile."""
 _CACHED_ELEMENTS_MAX: Final = 128 * 1024
 _UNKNOWN_DTYPE: Final = "the dtype is not one of real numbers or booleans"
 
@@ -41,6 +43,8 @@ def apply(ufunc: Any, *arguments: Any, warns_as: str | None = None) -> Lazy:
     if (loop := library.find_loop(ufunc, dtypes)) is None:
         raise Declined("the operation needs the GIL")
     inputs = [_convert(operand, dtype, shape) for operand, dtype in zip(operands, dtypes, strict=False)]
+    if ufunc.__name__ in _SLOW_FOR_CONSTANTS:
+        inputs = [_expand(it, shape) if it.size == 1 < math.prod(shape) else it for it in inputs]
     loop = loop if warns_as is None or loop.name is None else loop._replace(name=warns_as)
     return Lazy(Operation.LOOP, inputs, shape, sample, loop, _COSTS.get(ufunc.__name__, _OTHER_COST))
 
@@ -144,12 +148,19 @@ def _as_operand(value: Any) -> Any:
     return value
 
 
+def _expand(constant: Any, shape: tuple[int, ...]) -> Lazy:
+    """A cast gives each element its own address."""
+    repeated = np.broadcast_to(constant, shape)
+    return Lazy(Operation.CAST, (repeated,), shape, sample_of(repeated), cost=0)
+
+
 def _convert(operand: Any, dtype: Any, shape: tuple[int, ...]) -> Any:
     if type(operand) not in (int, float) and operand.size == math.prod(shape) > 1:
         return cast(operand, dtype)
     # A step on a broadcast operand would be repeated for each copy.
+    operand = force(operand)
     try:
         with np.errstate(all="raise"):
-            return np.asarray(force(operand), dtype)
+            return np.asarray(operand, dtype)
     except ArithmeticError:
         raise Declined("an operand does not fit the dtype of the operation") from None

@@ -17,9 +17,9 @@ import numpy as np
 from starling._blocks.decline import Declined, require
 from starling._blocks.engine import steps
 from starling._blocks.engine.folds import count_dtype_for, fold
-from starling._blocks.engine.lazy import Lazy, Partial, as_block, is_plain, narrow_of, widen
+from starling._blocks.engine.lazy import Lazy, Operation, Partial, as_block, is_plain, narrow_of, widen
 from starling._blocks.engine.passes import Fold, Groups, force
-from starling._blocks.rules.partials import Stack
+from starling._blocks.rules.partials import Stack, keep_lazy
 from starling._dask_compat.block_functions import find, helper_of, name_of, with_helpers
 
 _FOLDS: Final = {"len": Fold.SUM, "sum": Fold.SUM, "mean": Fold.SUM, "var": Fold.SUM, "std": Fold.SUM}
@@ -115,12 +115,14 @@ def reduce_blockwise(original: Any, block: Any, labels: Any, **options: Any) -> 
     return with_helpers(original, chunk_reduce=replacement)(block, labels, **options)
 
 
-def simple_combine(original: Any, partials: Any, *args: Any, **options: Any) -> Any:
+def simple_combine(original: Any, partials: Any, agg: Any, *args: Any, **options: Any) -> Any:
     def stack(nested: Any, key1: Any, key2: Any, axis: Any) -> Stack:
         def pick(item: Any) -> Any:
             return list(map(pick, item)) if isinstance(item, list) else item[key1][key2]
 
-        return _GroupStack(pick(nested), axis, is_lazy=not options.get("is_aggregate"))
+        if not options.get("is_aggregate"):
+            return _GroupStack(pick(nested), axis, keep_lazy)
+        return _GroupStack(pick(nested), axis, _keep_narrow if key2 and _takes_narrow_counts(agg) else force)
 
     def reindex_any(partial: Any, **keywords: Any) -> Any:
         try:
@@ -128,7 +130,22 @@ def simple_combine(original: Any, partials: Any, *args: Any, **options: Any) -> 
         except Declined:
             return helper_of(original, "reindex_intermediates")(force(partial), **keywords)
 
-    return Partial(with_helpers(original, conc2=stack, reindex_intermediates=reindex_any)(partials, *args, **options))
+    combine = with_helpers(original, conc2=stack, reindex_intermediates=reindex_any)
+    return Partial(combine(partials, agg, *args, **options))
+
+
+def _takes_narrow_counts(agg: Any) -> bool:
+    """True if the counts are only compared, or divide floats of the final dtype. A quotient of `float32` has the same
+    bits as one that was computed in `float64`."""
+    name, final = agg.name.removeprefix("nan"), agg.dtype["final"]
+    is_mean = name == "mean" and final in (np.float32, np.float64) and agg.dtype["intermediate"][0] == final
+    return is_mean or name in ("sum", "min", "max")
+
+
+def _keep_narrow(counts: Any) -> Any:
+    """`force` copies a partial result that others may read."""
+    is_widened = type(counts) is Lazy and counts.operation is Operation.CAST
+    return narrow_of(counts) if is_widened else force(counts)
 
 
 def aggregate(original: Any, partials: Any, *, combine: Any, **options: Any) -> Any:

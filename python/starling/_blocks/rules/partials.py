@@ -33,9 +33,9 @@ class Stack:
 
     ufuncs = _UFUNCS
 
-    def __init__(self, nested: Any, axes: Any, is_lazy: bool = False) -> None:
-        """With `is_lazy`, a result may be a lazy block."""
-        blocks, self._is_lazy = [nested], is_lazy
+    def __init__(self, nested: Any, axes: Any, finish: Callable[[Any], Any] = force) -> None:
+        """`finish` takes a result, which may be a lazy block."""
+        blocks, self._finish = [nested], finish
         for _ in axes:
             require(all(isinstance(it, list) for it in blocks), "the partial results are not in lists")
             blocks = [block for items in blocks for block in items]
@@ -63,7 +63,7 @@ class Stack:
         # A single partial result may have other readers.
         if result.dtype != first.dtype or len(blocks) == 1:
             result = lazy.borrow(result) if result.dtype == first.dtype else lazy.widen(result, first.dtype)
-        return result if self._is_lazy else force(result)
+        return self._finish(result)
 
     def sum(self, **options: Any) -> Any:
         return self.reduce(np.sum, **options)
@@ -72,8 +72,12 @@ class Stack:
         return self.reduce(function, *args[1:], **kwargs)
 
 
+def keep_lazy(block: Any) -> Any:
+    return block
+
+
 def mean_combine(original: Any, partials: Any, **options: Any) -> Any:
-    stack = functools.partial(Stack, is_lazy=True)
+    stack = functools.partial(Stack, finish=keep_lazy)
     return lazy.Partial(with_helpers(original, concatenate2=stack)(partials, **options))
 
 
@@ -85,4 +89,4 @@ def concatenate_and_reduce(original: Any, partials: Any) -> Any:
     """The original is a composition of two partial functions."""
     concatenate, (reduce,) = original.first, original.funcs
     require(not concatenate.args and not getattr(reduce, "args", True), "the functions have further arguments")
-    return Stack(partials, is_lazy=True, **concatenate.keywords).reduce(reduce.func, **reduce.keywords)
+    return Stack(partials, finish=keep_lazy, **concatenate.keywords).reduce(reduce.func, **reduce.keywords)

@@ -11,7 +11,7 @@ import numpy as np
 
 from starling._blocks.decline import Declined, require
 from starling._blocks.engine import lazy, steps
-from starling._blocks.engine.folds import axes_of, count_dtype_for, fold
+from starling._blocks.engine.folds import axes_of, count_dtype_for, count_true, fold
 from starling._blocks.engine.lazy import Partial, as_block, sample_of
 from starling._blocks.engine.passes import Fold, force
 from starling._dask_compat.block_functions import name_of
@@ -40,9 +40,13 @@ def reduce(original: Any, block: Any, axis: Any = None, *, keepdims: bool = Fals
     require(keepdims or len(axes) < block.ndim, "the result is a scalar")
     result_dtype = original(np.zeros(1, block.dtype), axis=0, keepdims=True, **dtype).dtype
     require(block.dtype.kind == "f" or result_dtype.kind != "f" or not skips_nan, "NumPy casts without skipping")
-    are_counts = block.dtype == bool and kind is Fold.SUM and result_dtype == np.int64
-    narrow = count_dtype_for(math.prod(block.shape[at] for at in axes), result_dtype) if are_counts else None
-    result, _ = fold(steps.cast(block, result_dtype), axes, kind, skips_nan, narrow_dtype=narrow)
+    if block.dtype == bool and kind is Fold.SUM and result_dtype == np.int64:
+        result = count_true(block, axes)
+    elif keepdims and block.dtype == result_dtype and original is np.sum and all(block.shape[at] == 1 for at in axes):
+        # As after `einsum`. NumPy adds each element to 0, which changes the sign of -0.0.
+        return steps.apply(np.add, block, block.dtype.type(0), warns_as="reduce")
+    else:
+        result, _ = fold(steps.cast(block, result_dtype), axes, kind, skips_nan)
     return lazy.widen(result if keepdims else result.squeeze(axes), result_dtype)
 
 

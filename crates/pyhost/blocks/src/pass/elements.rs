@@ -90,6 +90,21 @@ pub(super) unsafe fn store(source: *const u8, itemsize: usize, tile: Strided) {
     unsafe { by_size!(itemsize, copy(dense(source.cast_mut(), tile, itemsize), tile)) }
 }
 
+/// Like [`store`], with a cast.
+///
+/// # Safety
+/// The tile has aligned elements of the type `to`, and `source` as many of the type `from`. `buffer` has room for them.
+pub(super) unsafe fn store_as(source: *const u8, from: Type, to: Type, tile: Strided, buffer: *mut u8) {
+    let is_dense = tile.is_dense(to.size());
+    // SAFETY: by this function's contract.
+    unsafe {
+        cast(from, to)(source, if is_dense { tile.start } else { buffer }, tile.rows * tile.columns);
+        if !is_dense {
+            store(buffer, to.size(), tile);
+        }
+    }
+}
+
 fn dense(start: *mut u8, like: Strided, itemsize: usize) -> Strided {
     Strided { start, row_stride: (like.columns * itemsize) as isize, stride: itemsize as isize, ..like }
 }

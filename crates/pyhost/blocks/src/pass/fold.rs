@@ -12,7 +12,7 @@ use super::plan::{Fold, Reduction};
 use crate::simd::{AlignedVec, vectorized};
 
 /// The number of accumulators that take the elements of a tile in turn. It is the same for all instruction sets.
-pub(super) const LANES: usize = 16;
+pub(super) const LANES: usize = 32;
 
 /// A row of accumulators. In each method, `items` has `len` elements of the fold's type.
 pub(super) trait Accumulators {
@@ -45,6 +45,7 @@ pub(super) fn accumulators(reduction: &Reduction) -> Option<Box<dyn Accumulators
         (Fold::Sum, Type::F64, true) => of::<CompensatedSum<true>>(reduction),
         (Fold::Sum, Type::F64, false) => of::<CompensatedSum<false>>(reduction),
         (Fold::Sum, Type::I64 | Type::U64, _) => of::<WrappingSum>(reduction),
+        (Fold::Sum, Type::Bool, _) if reduction.values.is_none() => of::<Counting>(reduction),
         (_, Type::F32, true) => extreme::<f32, true>(reduction),
         (_, Type::F32, false) => extreme::<f32, false>(reduction),
         (_, Type::F64, true) => extreme::<f64, true>(reduction),
@@ -83,6 +84,22 @@ number! {
     f64: NEG_INFINITY, INFINITY, NAN;
     i64: MIN, MAX, MIN;
     u64: MIN, MAX, MIN;
+}
+
+/// A boolean. Only a true one counts as a number.
+#[derive(Clone, Copy, Default, PartialEq, PartialOrd)]
+#[repr(transparent)]
+struct Flag(u8);
+
+impl Number for Flag {
+    const LOWEST: Flag = Flag(0);
+    const HIGHEST: Flag = Flag(1);
+    const NAN: Flag = Flag(0);
+
+    #[inline(always)]
+    fn is_number(self) -> bool {
+        self.0 != 0
+    }
 }
 
 /// The state of a fold is a value, and the rounding error that it lacks.
@@ -177,6 +194,28 @@ impl Folding for WrappingSum {
     }
 }
 
+/// The sum of booleans is their count, so this fold has no values.
+struct Counting;
+
+impl Folding for Counting {
+    type Item = Flag;
+    type Value = Flag;
+    const START: Flag = Flag(0);
+
+    #[inline(always)]
+    fn widen(item: Flag) -> Flag {
+        item
+    }
+
+    #[inline(always)]
+    fn add(_: &mut Flag, _: &mut Flag, _: Flag) {}
+
+    #[inline(always)]
+    fn finish(value: Flag, _: Flag) -> Flag {
+        value
+    }
+}
+
 struct Extreme<T, const IS_MAX: bool, const SKIPS_NAN: bool>(PhantomData<T>);
 
 impl<T: Number, const IS_MAX: bool, const SKIPS_NAN: bool> Folding for Extreme<T, IS_MAX, SKIPS_NAN> {
@@ -230,6 +269,80 @@ fn count_each<T: Number>(counts: &mut [u32], items: &[T]) {
     }
 }
 
+/// Adds the elements to the first [`LANES`] accumulators in turn.
+#[inline(always)]
+fn add_rounds<F: Folding>(values: &mut [F::Value], errors: &mut [F::Value], counts: &mut [u32], items: &[F::Item]) {
+    let (values, errors, counts) = (&mut values[..LANES], &mut errors[..LANES], &mut counts[..LANES]);
+    let (rounds, rest) = items.as_chunks::<LANES>();
+    // The compiler vectorizes a loop of a fixed length badly, since it unrolls that first.
+    let lanes = std::hint::black_box(LANES);
+    for round in rounds {
+        add_each::<F>(values, errors, &round[..lanes]);
+        count_each(counts, &round[..lanes]);
+    }
+    add_each::<F>(values, errors, rest);
+    count_each(counts, rest);
+}
+
+/// Merges the first [`LANES`] accumulators into the first one, half by half.
+#[inline(always)]
+fn merge<F: Folding>(values: &mut [F::Value], errors: &mut [F::Value], counts: &mut [u32]) {
+    let (values, errors) = (&mut values[..LANES], &mut errors[..LANES]);
+    for level in (0..LANES.ilog2()).rev() {
+        for lane in 0..1 << level {
+            let (value, error) = (values[lane + (1 << level)], errors[lane + (1 << level)]);
+            F::add(&mut values[lane], &mut errors[lane], value);
+            F::merge_errors(&mut errors[lane], error);
+        }
+    }
+    counts[0] = counts[..LANES].iter().sum();
+}
+
+/// Neighbours mostly have the same group, whose accumulator then stays in registers.
+#[inline(always)]
+fn add_runs<F: Folding>(
+    values: &mut [F::Value],
+    errors: &mut [F::Value],
+    counts: &mut [u32],
+    items: &[F::Item],
+    codes: &[i64],
+) -> Result<(), Failure> {
+    const WIDTH: usize = u64::BITS as usize;
+    for (items, codes) in items.chunks(WIDTH).zip(codes.chunks(WIDTH)) {
+        // Vector instructions find the ends of runs, and the numbers, as the bits of masks.
+        let (mut ends, mut numbers, mut terms) = (1_u64 << (codes.len() - 1), 0_u64, [F::START; WIDTH]);
+        for (at, (code, next)) in codes.iter().zip(&codes[1..]).enumerate() {
+            ends |= u64::from(code != next) << at;
+        }
+        for (at, (term, &item)) in terms.iter_mut().zip(items).enumerate() {
+            *term = F::widen(item);
+            numbers |= u64::from(item.is_number()) << at;
+        }
+        let mut start = 0;
+        while ends != 0 {
+            let (end, group) = (ends.trailing_zeros() as usize + 1, codes[start] as usize);
+            if group < values.len() {
+                let (mut value, mut error) = (values[group], errors[group]);
+                let (mut other, mut other_error) = (F::START, F::Value::default());
+                let (pairs, rest) = terms[start..end].as_chunks::<2>();
+                for pair in pairs {
+                    F::add(&mut value, &mut error, pair[0]);
+                    F::add(&mut other, &mut other_error, pair[1]);
+                }
+                rest.iter().for_each(|term| F::add(&mut value, &mut error, *term));
+                F::add(&mut value, &mut error, other);
+                F::merge_errors(&mut error, other_error);
+                (values[group], errors[group]) = (value, error);
+                counts[group] += (numbers >> start << (WIDTH - (end - start))).count_ones();
+            } else if codes[start] < -1 {
+                return Err(Failure::InvalidCode);
+            }
+            (start, ends) = (end, ends & (ends - 1));
+        }
+    }
+    Ok(())
+}
+
 impl<F: Folding> Accumulators for Row<F> {
     fn reset(&mut self, len: usize) {
         self.values.resize(len);
@@ -263,55 +376,30 @@ impl<F: Folding> Accumulators for Row<F> {
 
     unsafe fn add_to_lanes(&mut self, items: *const u8, len: usize) {
         // SAFETY: by the trait's contract.
-        let (rounds, rest) = unsafe { from_raw_parts(items.cast::<F::Item>(), len) }.as_chunks::<LANES>();
-        let lanes = (self.values.first_chunk_mut::<LANES>(), self.errors.first_chunk_mut::<LANES>());
-        let ((Some(values), Some(errors)), Some(counts)) = (lanes, self.counts.first_chunk_mut::<LANES>()) else {
-            return;
-        };
+        let items = unsafe { from_raw_parts(items.cast(), len) };
+        let (values, errors, counts) = (&mut *self.values, &mut *self.errors, &mut *self.counts);
         vectorized(
             #[inline(always)]
-            || {
-                // These copies stay in registers.
-                let mut lanes = (*values, *errors, *counts);
-                for round in rounds {
-                    add_each::<F>(&mut lanes.0, &mut lanes.1, round);
-                    count_each(&mut lanes.2, round);
-                }
-                (*values, *errors, *counts) = lanes;
-                add_each::<F>(values, errors, rest);
-                count_each(counts, rest);
-            },
+            || add_rounds::<F>(values, errors, counts, items),
         );
     }
 
     fn merge_lanes(&mut self) {
-        let (mut value, mut error) = (self.values[0], self.errors[0]);
-        for lane in 1..LANES {
-            F::add(&mut value, &mut error, self.values[lane]);
-            F::merge_errors(&mut error, self.errors[lane]);
-        }
-        (self.values[0], self.errors[0], self.counts[0]) = (value, error, self.counts.iter().sum());
+        let (values, errors, counts) = (&mut *self.values, &mut *self.errors, &mut *self.counts);
+        vectorized(
+            #[inline(always)]
+            || merge::<F>(values, errors, counts),
+        );
     }
 
     unsafe fn add_to_groups(&mut self, items: *const u8, codes: *const i64, len: usize) -> Result<(), Failure> {
         // SAFETY: by the trait's contract, which holds for the codes too.
-        let (mut items, codes) = unsafe { (from_raw_parts(items.cast::<F::Item>(), len), from_raw_parts(codes, len)) };
-        // Neighbours mostly have the same group, whose accumulator then stays in registers.
-        for run in codes.chunk_by(i64::eq) {
-            let (group, members);
-            (group, (members, items)) = (run[0] as usize, items.split_at(run.len()));
-            if group < self.values.len() {
-                let (mut value, mut error, mut count) = (self.values[group], self.errors[group], self.counts[group]);
-                for &item in members {
-                    F::add(&mut value, &mut error, F::widen(item));
-                    count += u32::from(item.is_number());
-                }
-                (self.values[group], self.errors[group], self.counts[group]) = (value, error, count);
-            } else if run[0] < -1 {
-                return Err(Failure::InvalidCode);
-            }
-        }
-        Ok(())
+        let (items, codes) = unsafe { (from_raw_parts(items.cast(), len), from_raw_parts(codes, len)) };
+        let (values, errors, counts) = (&mut *self.values, &mut *self.errors, &mut *self.counts);
+        vectorized(
+            #[inline(always)]
+            || add_runs::<F>(values, errors, counts, items, codes),
+        )
     }
 
     unsafe fn finish(&self, first: usize, len: usize, items: *mut u8) {

@@ -59,7 +59,7 @@ unsafe fn run_plan(plan: &Plan, flags: &mut [u8]) -> Result<(), Failure> {
     let mut interpreter = Interpreter::new(plan, flags);
     float_flags::take();
     match &plan.sink {
-        Sink::Store { output } => kept.for_each_tile(&plan.addresses(), |tile| {
+        Sink::Store { output } => kept.for_each_tile(&plan.addresses(), &mut plan.addresses(), |tile| {
             // SAFETY: the tile lies within the arrays.
             unsafe { elements::store(interpreter.run(tile)?, plan.arrays[*output].itemsize, tile.of(*output)) };
             Ok(())
@@ -93,7 +93,7 @@ impl Reducer<'_> {
         // SAFETY: by this function's contract.
         let members = unsafe { self.members_of_groups(reduced) }?;
         let mut starts = self.plan.addresses();
-        kept.for_each_tile(&self.plan.addresses(), |tile| {
+        kept.for_each_tile(&self.plan.addresses(), &mut self.plan.addresses(), |tile| {
             for group in 0..self.reduction.groups {
                 self.accumulators.reset(tile.len());
                 for member in 0..members.get(group).map_or(reduced.len(), Vec::len) {
@@ -135,12 +135,12 @@ impl Reducer<'_> {
     }
 
     unsafe fn fold_tiles_of_reduced_axes(&mut self, kept: &Space, reduced: &Space) -> Result<(), Failure> {
-        let (origins, mut starts) = (self.plan.addresses(), self.plan.addresses());
+        let (origins, mut starts, mut tiles) = (self.plan.addresses(), self.plan.addresses(), self.plan.addresses());
         let (groups, codes) = (self.reduction.groups, self.reduction.codes);
         for index in 0..kept.len() {
             kept.offset(index, &origins, &mut starts);
             self.accumulators.reset(if codes.is_some() { groups } else { fold::LANES });
-            reduced.for_each_tile(&starts, |tile| {
+            reduced.for_each_tile(&starts, &mut tiles, |tile| {
                 // SAFETY: the tile lies within the arrays, the last step has the fold's type, and codes are `i64`.
                 unsafe {
                     let items = self.interpreter.run(tile)?;
@@ -171,17 +171,19 @@ impl Reducer<'_> {
         let [values, converted] = self.buffers.each_mut().map(Buffer::as_mut_ptr);
         // SAFETY: the buffers hold a tile of any type, and the caller vouches for the targets.
         unsafe {
-            self.accumulators.finish(first, len, values);
-            let counts = self.accumulators.counts()[first..].as_ptr().cast();
-            let sources = [(values.cast_const(), self.reduction.kind), (counts, Type::U32)];
-            for (output, (mut source, kind)) in [self.reduction.values, self.reduction.counts].into_iter().zip(sources)
-            {
-                let Some(output) = output else { continue };
-                if output.kind != kind {
-                    elements::cast(kind, output.kind)(source, converted, len);
-                    source = converted;
+            if let Some(output) = self.reduction.values {
+                let (target, kind) = (target(output.array, output.group_stride), self.reduction.kind);
+                if output.kind == kind && target.is_dense(kind.size()) {
+                    self.accumulators.finish(first, len, target.start);
+                } else {
+                    self.accumulators.finish(first, len, values);
+                    elements::store_as(values, kind, output.kind, target, converted);
                 }
-                elements::store(source, output.kind.size(), target(output.array, output.group_stride));
+            }
+            if let Some(output) = self.reduction.counts {
+                let (counts, target) =
+                    (&self.accumulators.counts()[first..], target(output.array, output.group_stride));
+                elements::store_as(counts.as_ptr().cast(), Type::U32, output.kind, target, converted);
             }
         }
         self.interpreter.record_flags_of_fold();

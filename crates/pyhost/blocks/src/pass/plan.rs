@@ -60,7 +60,7 @@ pub(super) struct Reduction {
     pub(super) skips_nan: bool,
     pub(super) kind: Type,
     pub(super) values: Option<Output>,
-    /// The number of elements that are not NaN.
+    /// The number of elements that are not NaN, or of booleans that are true.
     pub(super) counts: Option<Output>,
     /// The array with the group of each reduced index. The code -1, and those from `groups` on, belong to no group.
     pub(super) codes: Option<usize>,

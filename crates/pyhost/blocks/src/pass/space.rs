@@ -9,6 +9,8 @@ pub(super) const TILE: usize = 1024;
 const TRANSPOSING_COLUMNS: usize = 32;
 /// For a smaller tile, calling its steps takes longer than running them.
 const EFFICIENT_TILE_MIN: usize = 32;
+/// The slices of a sliding window that lie closer together stay in the cache in any order.
+const SLIDING_DISTANCE_MIN: usize = 8 * 1024;
 
 #[derive(Clone)]
 struct Axis {
@@ -27,6 +29,9 @@ impl Axis {
 /// Some axes of a pass, the slowest first. There are at least two, and a tile spans the last two.
 pub(super) struct Space {
     axes: Vec<Axis>,
+    /// A further axis, along which windows slide. Tiles follow it first, and so find most of a window in the cache.
+    sliding: Option<Axis>,
+    rows: usize,
     columns: usize,
     /// The distance of the last axis.
     distance: usize,
@@ -35,13 +40,20 @@ pub(super) struct Space {
 impl Space {
     /// The kept axes, and the reduced ones.
     pub(super) fn split(plan: &Plan) -> (Space, Space) {
-        let space = |is_reduced: bool| {
+        let axes = |is_reduced: bool| {
             let numbers = (0..plan.shape.len()).filter(|at| (plan.reduced_axes >> at & 1 == 1) == is_reduced);
             let strides = |at: usize| plan.arrays.iter().map(|array| array.strides[at]).collect();
             let axes = numbers.map(|at| Axis { length: plan.shape[at], strides: strides(at) });
-            Space::new(axes.filter(|axis| axis.length > 1).collect(), plan.arrays.len(), plan.inputs())
+            axes.filter(|axis| axis.length > 1).collect::<Vec<_>>()
         };
-        (space(false), space(true))
+        let (mut kept, reduced, inputs) = (axes(false), axes(true), plan.inputs());
+        let slides = |axis: &Axis, window: &Axis| {
+            let mut pairs = axis.strides[..inputs].iter().zip(&window.strides);
+            pairs.any(|(own, other)| own == other && own.unsigned_abs() >= SLIDING_DISTANCE_MIN)
+        };
+        let sliding = kept.iter().position(|axis| reduced.iter().any(|it| slides(axis, it))).map(|at| kept.remove(at));
+        let space = |axes| Space::new(axes, plan.arrays.len(), inputs);
+        (Space { sliding, ..space(kept) }, space(reduced))
     }
 
     fn new(mut unordered: Vec<Axis>, arrays: usize, inputs: usize) -> Space {
@@ -66,43 +78,43 @@ impl Space {
             axes[rival..last].rotate_left(1);
             columns = columns.min(TRANSPOSING_COLUMNS.max(TILE / axes[last - 1].length));
         }
-        Space { distance: axes[last].distance(inputs), axes, columns }
+        let rows = axes[last - 1].length.min(TILE / columns);
+        Space { distance: axes[last].distance(inputs), axes, sliding: None, rows, columns }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.axes.iter().map(|axis| axis.length).product()
-    }
-
-    fn rows(&self) -> usize {
-        self.axes[self.axes.len() - 2].length.min(TILE / self.columns)
+        self.axes.iter().chain(&self.sliding).map(|axis| axis.length).product()
     }
 
     pub(super) fn is_better_tiled_than(&self, other: &Space) -> bool {
         let rank =
-            |space: &Space| ((space.rows() * space.columns).min(EFFICIENT_TILE_MIN), std::cmp::Reverse(space.distance));
+            |space: &Space| ((space.rows * space.columns).min(EFFICIENT_TILE_MIN), std::cmp::Reverse(space.distance));
         rank(self) >= rank(other)
     }
 
     /// Sets `starts` to the addresses of the element with this row-major index.
     pub(super) fn offset(&self, index: usize, origins: &[*mut u8], starts: &mut [*mut u8]) {
-        offset(&self.axes, index, origins, starts);
+        offset(self.axes.iter().chain(&self.sliding), index, origins, starts);
     }
 
+    /// `starts` has room for the address of each array.
     pub(super) fn for_each_tile(
         &self,
         origins: &[*mut u8],
+        starts: &mut [*mut u8],
         mut visit: impl FnMut(&Tile<'_>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let [outer @ .., down, across] = &self.axes[..] else { return Err(Failure::InvalidPlan) };
-        let (rows, mut starts) = (self.rows(), origins.to_vec());
         for index in 0..outer.iter().map(|axis| axis.length).product() {
-            for row in (0..down.length).step_by(rows) {
-                offset(outer, index, origins, &mut starts);
-                advance(&mut starts, down, row);
-                for column in (0..across.length).step_by(self.columns) {
-                    let (rows, columns) = (rows.min(down.length - row), self.columns.min(across.length - column));
-                    visit(&Tile { starts: &starts, rows, columns, down, across })?;
-                    advance(&mut starts, across, columns);
+            for (row, rows) in spans(down.length, self.rows) {
+                for (column, columns) in spans(across.length, self.columns) {
+                    offset(outer.iter(), index, origins, starts);
+                    advance(starts, down, row);
+                    advance(starts, across, column);
+                    for _ in 0..self.sliding.as_ref().map_or(1, |axis| axis.length) {
+                        visit(&Tile { starts, rows, columns, down, across })?;
+                        self.sliding.iter().for_each(|axis| advance(starts, axis, 1));
+                    }
                 }
             }
         }
@@ -110,9 +122,23 @@ impl Space {
     }
 }
 
-fn offset(axes: &[Axis], mut index: usize, origins: &[*mut u8], starts: &mut [*mut u8]) {
+/// The start and the length of each piece of an axis. `step_by` would divide, which slows short rows.
+fn spans(length: usize, piece: usize) -> impl Iterator<Item = (usize, usize)> {
+    let starts = std::iter::successors(Some(0), move |start| Some(start + piece).filter(|next| *next < length));
+    starts.map(move |start| (start, piece.min(length - start)))
+}
+
+fn offset<'a>(
+    axes: impl DoubleEndedIterator<Item = &'a Axis>,
+    mut index: usize,
+    origins: &[*mut u8],
+    starts: &mut [*mut u8],
+) {
     starts.copy_from_slice(origins);
-    for axis in axes.iter().rev().filter(|axis| axis.length > 1) {
+    for axis in axes.rev() {
+        if index < axis.length {
+            return advance(starts, axis, index);
+        }
         advance(starts, axis, index % axis.length);
         index /= axis.length;
     }
