@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import enum
 import functools
-import types
+import itertools
 from collections.abc import Iterable
 from typing import Any, Final
 
 from starling._dask_compat import block_functions
 from starling._dask_compat.flat_tasks import flatten_with_keys
+from starling._dask_compat.function_names import WRITERS, name_of, named_object
 from starling._dask_compat.lazy_tasks import ChainTask, LayerTask
 from starling._protocol import serialization
-from starling._protocol.portable_functions import PortableFunction
 
 
 class Effect(enum.IntEnum):
@@ -37,12 +37,9 @@ _NAMES: Final = {
     Effect.READS: """dask:FusedParquetIO._load_multiple_files dask:ORCFunctionWrapper dask:ParquetFunctionWrapper
         dask:ReadParquetPyarrowFS._fragment_to_table dask:file_to_blocks dask:getter dask:getter_inline
         dask:getter_nofancy dask:read_block_from_file dask:read_json_file""",
-    Effect.WRITES: """dask:ArrowDatasetEngine.aggregate_metadata dask:ArrowDatasetEngine.write_metadata
-        dask:ArrowORCEngine.write_partition dask:ToParquetFunctionWrapper dask:_pd_to_hdf dask:_to_sql_chunk
-        dask:_to_textfiles_chunk dask:_write_avro_part dask:_write_csv dask:load_store_chunk dask:store_chunk
-        dask:write_json_partition numpy:save starling:_finish_write xarray:_finalize_store""",
+    Effect.WRITES: " ".join(itertools.chain(["starling:_finish_write"], *WRITERS.values())),
 }
-"""By the package and the qualified name of a function, or of the class of a callable object."""
+"""By `name_of`."""
 _BY_NAME: Final = {name: effect for effect, names in _NAMES.items() for name in names.split()}
 _COMPUTING_MODULES: Final = frozenset(
     f"dask.dataframe.{name}"
@@ -95,7 +92,6 @@ _METHODS: Final = frozenset(
     ]
 )
 """The methods of blocks and partitions that Dask calls by name, and that only compute."""
-_NAMED: Final = (type, types.FunctionType, types.MethodType, types.BuiltinFunctionType)
 _LEAVES: Final = frozenset((*serialization.PLAIN, slice))
 
 
@@ -143,18 +139,13 @@ class EffectFinder:
 
 
 def _of_function(function: Any) -> Effect:
-    if type(function) is PortableFunction:
-        function = function._function
-    is_named = isinstance(function, _NAMED) or type(function).__name__ == "_ArrayFunctionDispatcher"
-    named = function if is_named else type(function)
-    module = str(getattr(named, "__module__", None))
-    package = module.partition(".")[0]
-    if (effect := _BY_NAME.get(name := f"{package}:{getattr(named, '__qualname__', '')}")) is not None:
+    if (effect := _BY_NAME.get(name := name_of(function))) is not None:
         return effect
+    module, package = str(getattr(function, "__module__", None)), name.partition(":")[0]
     computes = (
         block_functions.name_of(function)
         or (name == "dask:methodcaller" and function.method in _METHODS)
-        or (is_named and (module in _COMPUTING_MODULES or package == "flox"))
+        or (named_object(function) is function and (module in _COMPUTING_MODULES or package == "flox"))
         or (isinstance(function, type) and package in ("builtins", "numpy"))
     )
     return Effect.COMPUTES if computes else Effect.UNKNOWN

@@ -6,6 +6,7 @@ import inspect
 import posixpath
 from typing import TYPE_CHECKING, Any, Final
 
+from starling._dask_compat.function_names import name_of
 from starling._resume.dask_io import read_rules, zarr_layout
 from starling._resume.dask_io.location import Location
 from starling._resume.dask_io.outputs import NO_RECORD, Files, NumberedFiles, PartitionedFiles, ZarrChunks
@@ -46,7 +47,7 @@ def _store_block(job: JournalRun, call: Call) -> Effect | None:
 def _write_parquet(job: JournalRun, call: Call) -> Effect:
     writer, (frame, (number,)) = call.function, call.args
     name = parquet_file_name(writer.name_function, number + writer.i_offset)
-    folder, is_known = Location.of(writer.path, writer.fs), rules.name_of(writer.engine) == _ARROW_ENGINE
+    folder, is_known = Location.of(writer.path, writer.fs), name_of(writer.engine) == _ARROW_ENGINE
     outputs = PartitionedFiles(folder, (), is_known) if writer.partition_on else Files(folder, [name], is_known)
     options = {**vars(writer), "fs": None, "path": None, "name_function": None, "i_offset": None}
     identity = describe_location(folder), name, number == 0, options, without_computed([frame], {})
@@ -67,7 +68,7 @@ def parquet_file_name(name_function: Any, number: int) -> str:
 
 
 def _apply(job: JournalRun, call: Call) -> Effect | None:
-    is_metadata = bool(call.args) and rules.name_of(call.args[0]) == f"{_ARROW_ENGINE}.write_metadata"
+    is_metadata = bool(call.args) and name_of(call.args[0]) == f"{_ARROW_ENGINE}.write_metadata"
     return Effect("_metadata", outputs=NO_RECORD) if is_metadata else None
 
 

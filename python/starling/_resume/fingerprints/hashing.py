@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 from starling._core.task import Task
+from starling._dask_compat.function_names import name_of
 from starling._protocol import serialization
 from starling._resume.fingerprints import rules
 from starling._resume.fingerprints.released_names import HASHED_BY_CODE
@@ -237,7 +238,7 @@ class Hasher:
         if is_users_module(getattr(value.func, "__module__", None)):
             self._note_user_code(value)
         # Their order may depend on the hash seed in these libraries, and matters to functions such as `assign`.
-        if rules.name_of(value.func).startswith(("dask:", "xarray:")):
+        if name_of(value.func).startswith(("dask:", "xarray:")):
             keywords.sort(key=lambda item: item[0])
         return digest(self.encode(("partial", value.func, value.args, *keywords), facts))
 
@@ -253,7 +254,7 @@ class Hasher:
 
     def _hash_name(self, value: Any, facts: Facts) -> bytes:
         """For an imported function or class. The manifest covers its code."""
-        facts.obstacle = rules.OBSTACLES.get(rules.name_of(value))
+        facts.obstacle = rules.OBSTACLES.get(name_of(value))
         if is_users_module(value.__module__):
             self._note_user_code(value)
         return digest(f"{value.__module__} {value.__qualname__}".encode())
@@ -342,7 +343,7 @@ def _find_method(kind: type) -> _Method | None:
         return _EXACT_METHODS[kind]
     if kind.__name__ == "_ArrayFunctionDispatcher":
         return Hasher._hash_name
-    for name in map(rules.name_of, kind.__mro__):
+    for name in map(name_of, kind.__mro__):
         if name in rules.OBJECT_RULES:
             return functools.partial(_apply_rule, name)
         if name in rules.OBSTACLES:

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling._core.session import Session
+from starling._dask_compat.function_names import name_of
 from starling._resume.fingerprints import rules
 from starling._resume.fingerprints.hashing import Facts, Hasher, looks_like_path
 from starling._resume.fingerprints.rules import Call, Effect, NotResumableError
@@ -51,7 +52,7 @@ NO_TRAITS: Final = Traits()
 def has_rule(function: Any) -> bool:
     while type(function) is functools.partial:
         function = function.func
-    return rules.name_of(function) in rules.CALL_RULES
+    return name_of(function) in rules.CALL_RULES
 
 
 def apply_rule(job: JournalRun, hasher: Hasher, call: Call, traits: Traits) -> bytes | None:
@@ -59,7 +60,7 @@ def apply_rule(job: JournalRun, hasher: Hasher, call: Call, traits: Traits) -> b
     while type(call.function) is functools.partial:
         function, args, kwargs = call
         call = Call(function.func, (*function.args, *args), {**function.keywords, **kwargs})
-    name = rules.name_of(call.function)
+    name = name_of(call.function)
     try:
         effect: Effect | None = rules.CALL_RULES[name](job, call)
     except Exception as error:

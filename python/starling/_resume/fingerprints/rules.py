@@ -1,15 +1,14 @@
 """What is known about the functions and objects of libraries: which read, which write, and which must always run.
 
-All tables are keyed by :func:`name_of`. `dask_io/tracker.py` adds the rules for readers and writers to them.
+All tables are keyed by `function_names.name_of`. `dask_io/tracker.py` adds the rules for readers and writers to them.
 """
 
 from __future__ import annotations
 
-import types
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from starling._protocol.portable_functions import PortableFunction
+from starling._dask_compat.function_names import WRITERS
 from starling._resume.fingerprints.released_names import released_name
 from starling._resume.journal.save_requests import Outputs
 
@@ -52,25 +51,8 @@ OBJECT_RULES: Final[dict[str, Callable[[JournalRun, Any], Any]]] = {}
 _WRITES: Final = "{} writes, and its output cannot be verified"
 APPENDS_TO_CSV: Final = "to_csv appends to a file, as with single_file=True"
 _COORDINATES: Final = "a task uses a client, a queue, a variable or an event"
-_WRITERS: Final = {
-    "store, to_zarr or to_netcdf": ("dask:load_store_chunk", "dask:store_chunk", "xarray:_finalize_store"),
-    "to_avro": ("dask:_write_avro_part",),
-    "to_csv": ("dask:_write_csv",),
-    "to_hdf": ("dask:_pd_to_hdf",),
-    "to_json": ("dask:write_json_partition",),
-    "to_npy_stack": ("numpy:save",),
-    "to_orc": ("dask:ArrowORCEngine.write_partition",),
-    "to_parquet": (
-        "dask:ToParquet",
-        "dask:ToParquetFunctionWrapper",
-        "dask:ArrowDatasetEngine.write_metadata",
-        "dask:ArrowDatasetEngine.aggregate_metadata",
-    ),
-    "to_sql": ("dask:_to_sql_chunk",),
-    "to_textfiles": ("dask:_to_textfiles_chunk",),
-}
 OBSTACLES: Final[dict[str, str]] = {
-    **{name: _WRITES.format(writer) for writer, names in _WRITERS.items() for name in names},
+    **{name: _WRITES.format(writer) for writer, names in WRITERS.items() for name in names},
     **dict.fromkeys(("starling:get_client", "starling:worker_client", "starling:_Shared"), _COORDINATES),
     **dict.fromkeys(("starling:Queue", "starling:Variable", "starling:Event"), _COORDINATES),
     "starling:Actor": "a task uses an actor",
@@ -82,20 +64,6 @@ OBSTACLES: Final[dict[str, str]] = {
 def is_writer_obstacle(reason: str | None) -> bool:
     """True for the reason of a known writer whose tasks always run."""
     return reason is not None and (reason.endswith(_WRITES.format("")) or reason == APPENDS_TO_CSV)
-
-
-def name_of(value: Any) -> str:
-    """The package and the qualified name of a function or class, or of the class of any other object, such as
-    `dask:load_store_chunk`. Libraries move their functions between modules more often than they rename them."""
-    if type(value) is PortableFunction:
-        value = value._function
-    is_named = isinstance(value, (type, types.FunctionType, types.MethodType, types.BuiltinFunctionType))
-    # NumPy's functions are instances of one class.
-    if not is_named and type(value).__name__ != "_ArrayFunctionDispatcher":
-        value = type(value)
-    package = str(getattr(value, "__module__", None)).partition(".")[0]
-    # Under `python -m starling`, Starling's classes have the module names of Dask's.
-    return f"{'starling' if package == 'distributed' else package}:{getattr(value, '__qualname__', '')}"
 
 
 def _describe_lock(job: JournalRun, lock: Any) -> str:
