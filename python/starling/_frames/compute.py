@@ -199,7 +199,7 @@ def _run(
         _handle_failure(client, request.roots, plan, settings, error)
         return None
     if isinstance(outcome, UseTasks):
-        _record(client, "declined", plan.roots, plan, "tasks have taken over from the engine")
+        _record(client, "declined", plan.roots, plan, outcome.reason and f"tasks took over: {outcome.reason.value}")
     else:
         _record(client, "native" if outcome else "declined", plan.roots, plan, obstacle if uses_engine else None)
     if obstacle and settings.mode is Mode.REQUIRE:

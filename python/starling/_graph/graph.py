@@ -32,8 +32,11 @@ class Exchange(NamedTuple):
     writes: list[Key]
     parts: dict[Item, int]
     """The part number of each bundle that is needed."""
-    is_input_set: bool = False
-    """True if the reads name one input set, and not each write."""
+
+    @property
+    def is_input_set(self) -> bool:
+        """True if the reads name one input set, and not each write."""
+        return len(self.writes) * len(self.parts) > len(self.writes) + len(self.parts)
 
 
 @dataclasses.dataclass(slots=True)

@@ -30,17 +30,10 @@ class Target:
         )
         return max(present, _os.cpu_count() if self.is_local else _THREADS_ASSUMED)
 
-    def has_input_sets(self) -> bool:
-        """False if the client's program is of an earlier release. Nodes of that release get sets in expanded form."""
-        return self._supports("has_input_sets")
-
     def counts_steps(self) -> bool:
         """False while any node would apply a timeout or retries to a fused task as a whole."""
-        return self._supports("counts_steps")
-
-    def _supports(self, question: str) -> bool:
         try:
-            return bool(RpcRequest(self.session, question, {}).send_and_wait(flags=None))
+            return bool(RpcRequest(self.session, "counts_steps", {}).send_and_wait(flags=None))
         except StarlingError:
             # If the cluster is lost, the submission raises that again.
             return False

@@ -36,13 +36,6 @@ def find_exchanges(graph: TaskGraph, target: Target) -> None:
         parts: dict[Item, int] = {number: part for part, number in enumerate(sorted(numbers[key]))}
         graph.exchanges[key] = Exchange(writes, parts)
         graph.splits.update(dict.fromkeys(writes, parts))
-    wide = [
-        key
-        for key, (writes, parts, _) in graph.exchanges.items()
-        if len(writes) * len(parts) > len(writes) + len(parts)
-    ]
-    if wide and target.has_input_sets():
-        graph.exchanges.update({key: graph.exchanges[key]._replace(is_input_set=True) for key in wide})
 
 
 def _share_numbers(graph: TaskGraph, numbers: dict[Key, set[int]]) -> None:

@@ -28,7 +28,6 @@ _TARGET = types.SimpleNamespace(
     session=types.SimpleNamespace(keys=types.SimpleNamespace(are_sent=False)),
     is_local=True,
     expected_threads=lambda: 2,
-    has_input_sets=lambda: True,
     best_order=lambda ends, inputs: (),
 )
 

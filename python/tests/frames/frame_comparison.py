@@ -45,6 +45,10 @@ def strict_difference(actual: Any, expected: Any) -> Difference | None:
         sizes, expected_sizes = list(map(len, actual)), list(map(len, expected))
         if sizes != expected_sizes:
             return Difference("partitions", f"{sizes} rows instead of {expected_sizes}")
+        # For an empty result Dask may return `meta`, which has integers where its own rows have floats.
+        rows = next((it for it in expected if len(it) and isinstance(it, (pd.DataFrame, pd.Series))), None)
+        pairs = zip(actual, expected, strict=True)
+        expected = [it if rows is None or len(it) or not _has_gaps_as(own, it, rows) else own for own, it in pairs]
         return strict_difference(dict(enumerate(actual)), dict(enumerate(expected)))
     if not isinstance(expected, CONTAINERS):
         return strict_difference(pd.Series([actual]), pd.Series([expected]))
@@ -53,6 +57,13 @@ def strict_difference(actual: Any, expected: Any) -> Difference | None:
     if _names(actual) != _names(expected):
         return Difference("names", f"{_names(actual)} instead of {_names(expected)}")
     return _row_difference(_as_frame(actual), _as_frame(expected))
+
+
+def _has_gaps_as(actual: Any, empty: Any, rows: Any) -> bool:
+    """True if `actual` has the dtypes of `rows`, from which those of `empty` differ only by integers for floats."""
+    ours, theirs = (list(_as_frame(it).reset_index(allow_duplicates=True).dtypes) for it in (rows, empty))
+    changed = {(str(own), str(other)) for own, other in zip(ours, theirs, strict=False) if own != other}
+    return changed == {("float64", "int64")} and not strict_difference(actual, rows.iloc[:0])
 
 
 def _type_of(data: Any) -> type:

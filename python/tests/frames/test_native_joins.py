@@ -13,7 +13,6 @@ from pandas.testing import assert_frame_equal
 import starling
 from starling._frames.checks import pandas_quirks
 from starling._frames.compute import outcomes
-from starling._frames.write import join_writing
 
 pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 
@@ -119,22 +118,6 @@ def test_integers_that_a_gap_would_round_are_left_to_tasks(sides, tmp_path):
     right = sides[1].assign(count=sides[1]["count"] + 2**53)
     assert_written_as_by_tasks(sides[0].merge(right, "left", "key"), tmp_path)
     assert outcomes == {"failed": 1}
-
-
-@pytest.mark.parametrize(
-    ("step", "message"),
-    [
-        ("check_hash", "This feature is not implemented: workers do not know the function dask_partition, which"),
-        ("write_join", "the workers cannot write a join: node a speaks protocol 10: upgrade it"),
-    ],
-)
-def test_tasks_write_a_join_for_workers_of_an_earlier_release(sides, tmp_path, monkeypatch, step, message):
-    def refuse(*_):
-        raise starling.StarlingError(message)
-
-    monkeypatch.setattr(join_writing, step, refuse)
-    assert_written_as_by_tasks(sides[0].merge(sides[1], "left", "key"), tmp_path)
-    assert not outcomes["failed"]
 
 
 @pytest.fixture(scope="module")

@@ -11,7 +11,7 @@ from frame_comparison import strict_difference
 
 import starling
 from starling._frames.compute import outcomes
-from starling._frames.run import execution, step_execution
+from starling._frames.run import step_execution
 
 pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 
@@ -186,12 +186,3 @@ def test_steps_on_the_same_rows_share_their_tasks(rows):
 def test_an_error_is_that_of_pandas(rows):
     with pytest.raises(ValueError, match="none"):
         rows.amount.astype(float).sum().compute()
-
-
-def test_tasks_take_over_if_workers_lack_a_function(rows, monkeypatch):
-    def refuse(*_):
-        raise starling.StarlingError("the workers lack the functions of pandas: a node speaks protocol 10")
-
-    monkeypatch.setattr(execution, "fetch_rows", refuse)
-    assert rows.x.round().sum().compute() == DATA.x.round().sum()
-    assert outcomes == {"declined": 1}

@@ -14,9 +14,6 @@ use datafusion::common::{ScalarValue, exec_datafusion_err, exec_err};
 use datafusion::error::Result;
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
 
-/// The start of the name of each function.
-pub(crate) const PREFIX: &str = "pandas_";
-
 /// Each has the type of its first argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Operation {

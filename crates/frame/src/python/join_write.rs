@@ -33,8 +33,6 @@ use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 use serde::Deserialize;
-use starling_client::SecretRef;
-use starling_link::question::NotSpoken;
 
 use super::partition_files::{PartitionFiles, PartitionFilesExec};
 use super::request::with_wrapping_integers;
@@ -73,10 +71,6 @@ struct JoinInput {
 impl JoinWrite {
     /// Plans the write of the query `sql`. `state` has the tables that the inputs read.
     pub(super) async fn plan(&self, frames: &Frames, state: &SessionState, sql: &str) -> Result<Plan> {
-        if let Err(error @ NotSpoken::Earlier(..)) = SecretRef::check_support(frames.cluster()).await {
-            // The Python package recognizes this text, and lets tasks write the files.
-            return not_impl_err!("the workers cannot write a join: {error}");
-        }
         let tasks = self.files.count.min((PARTITIONS_MAX as u32).max(frames.cluster().nthreads())).max(1);
         let (mut inputs, mut tables) = (Vec::new(), Vec::new());
         for (number, (name, input)) in (0..).zip(&self.inputs) {

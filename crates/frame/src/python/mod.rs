@@ -28,9 +28,8 @@ use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::LogicalPlan;
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
-use starling_client::{Cluster, QueryHandler, QueryRows, SecretRef};
+use starling_client::{Cluster, QueryHandler, QueryRows};
 use starling_files::paths::without_references;
-use starling_link::question::NotSpoken;
 use starling_runtime::task::Future;
 use starling_runtime::value::Value;
 use tokio::runtime::Handle;
@@ -47,7 +46,6 @@ pub(crate) use self::ranges::encode_sample;
 use self::request::QueryRequest;
 use crate::exec::inspection::outputs::wait_for_all;
 use crate::exec::mesh_exec::expect_large_inputs;
-use crate::functions::pandas;
 use crate::{FrameExt, recursion};
 
 inventory::submit! { QueryHandler(answer_query) }
@@ -67,11 +65,6 @@ fn answer_query(
     let answering = Box::pin(async move {
         let mut query: QueryRequest =
             serde_json::from_slice(&query).map_err(|error| format!("this release cannot read the query: {error}"))?;
-        let may_need_new_workers = query.is_isolated && query.sql.contains(pandas::PREFIX);
-        if may_need_new_workers && let Err(error @ NotSpoken::Earlier(..)) = SecretRef::check_support(&cluster).await {
-            // The Python package recognizes this text, and lets tasks compute the result.
-            return Err(format!("the workers lack the functions of pandas: {error}"));
-        }
         let (frames, destination, file) = (cluster.frames(), query.destination, query.file.take());
         if let Some(write) = query.join_write.take() {
             let planning = on_planner_thread(Box::pin(async move {

@@ -69,8 +69,6 @@ class PlanRequest:
     upstream_changes: set[str] = field(default_factory=set)
     """Filled during planning: the changes in Dask or pandas that forced operations to fall back to Python tasks."""
     inspector: FileInspector = field(default_factory=FileInspector)
-    may_write_join: bool = True
-    """False if some workers are of an earlier release."""
     findings: Findings = field(default_factory=Findings)
 
 
@@ -219,7 +217,7 @@ def _plan_write(plan: Plan) -> Plan:
     write_target(plan.translator, root)
     origin = plan.translator(root.frame).origin
     is_join = any(expr._name == origin and operation_of(expr) == "Merge" for expr in walk([root]))
-    if not (is_join and plan.request.may_write_join):
+    if not is_join:
         write = plan_write(plan.translator, root)
         plan.request.costs.check_write(write, plan.translator)
         return replace(plan, write=write)

@@ -12,14 +12,13 @@ from starling._frames.checks.self_checks import find_change
 from starling._frames.expressions import Expr
 from starling._frames.plan.planner import Plan, make_plan
 from starling._frames.run.execution import PlanRun
-from starling._frames.run.outcomes import Done, Outcome, Replan, ReplanReason, TasksReason, UseTasks
+from starling._frames.run.outcomes import Done, Replan, ReplanReason, UseTasks
 from starling._frames.translate import failures
 from starling._frames.translate.rules.csv import CsvTable
 from starling._frames.translate.rules.parquet_tasks import ParquetTasks
 from starling._frames.translate.rules.persisted import PersistedTable
 from starling._frames.translate.sql import CteBuilder
 from starling._frames.translate.translator import FileTable
-from starling._frames.write.join_writing import JoinWritePlan
 from starling._frames.write.writing import ReadError
 from starling._protocol.failure_kinds import ClassifiedFailure, FailureKind, classify
 from starling._sql.arrow_exchange import NumberedFiles
@@ -33,13 +32,14 @@ logger: Final = logging.getLogger("starling.native")
 
 def run_plan(client: Client, plan: Plan) -> Done | UseTasks:
     """Waits for the engine's part. Raises the error of a query that no other plan avoids."""
+    reason = None
     try:
-        while isinstance(outcome := _run_once(client, plan), Replan):
+        while plan.fragments or plan.write:
+            if isinstance(outcome := _run_once(client, plan), Done):
+                return outcome
             logger.debug("the computation is planned again, since %s", outcome.reason.value)
-            plan = _replan(plan, outcome.reason)
-        if isinstance(outcome, UseTasks):
-            logger.debug("tasks compute it, since %s", outcome.reason.value)
-        return outcome
+            plan = _replan(plan, reason := outcome.reason)
+        return UseTasks(reason)
     finally:
         plan.request.findings.partitions.clear()
 
@@ -48,17 +48,14 @@ def _replan(plan: Plan, reason: ReplanReason) -> Plan:
     if reason is ReplanReason.OTHER_CSV_READER:
         # The translation has both readers.
         return plan
-    may_write_join = plan.request.may_write_join and reason is not ReplanReason.OLD_WORKERS
     # A write checks no assumptions, so it never replaces the queries that have found one wrong.
-    return replace(make_plan(replace(plan.request, may_write_join=may_write_join)), write=None)
+    return replace(make_plan(plan.request), write=None)
 
 
-def _run_once(client: Client, plan: Plan) -> Outcome:
-    if not (plan.fragments or plan.write):
-        return UseTasks(TasksReason.NO_FRAGMENTS)
+def _run_once(client: Client, plan: Plan) -> Done | Replan:
     run = PlanRun(client, plan, lambda request: _run_sources(client, make_plan(request)))
     try:
-        outcome: Outcome = run.run()
+        outcome = run.run()
     except ClusterLost:
         raise
     except StarlingError as error:
@@ -72,11 +69,9 @@ def _run_sources(client: Client, plan: Plan) -> list[Expr]:
     return outcome.roots if isinstance(outcome := run_plan(client, plan), Done) else plan.roots
 
 
-def _outcome_of_failure(client: Client, plan: Plan, names: set[str], error: StarlingError) -> Outcome:
+def _outcome_of_failure(client: Client, plan: Plan, names: set[str], error: StarlingError) -> Replan:
     """`names` are those in the failed statements. Raises the error if it stands."""
     failure = classify(error)
-    if isinstance(plan.write, JoinWritePlan) and failure.kind is FailureKind.OLD_WORKERS_CANNOT_WRITE_JOIN:
-        return Replan(ReplanReason.OLD_WORKERS)
     if not plan.write:
         if any(map(find_change, plan.postponed_checks)):
             return Replan(ReplanReason.SELF_CHECK)
@@ -85,8 +80,6 @@ def _outcome_of_failure(client: Client, plan: Plan, names: set[str], error: Star
         if _switch_csv_reader(plan.translator.ctes, names, error):
             return Replan(ReplanReason.OTHER_CSV_READER)
         _raise_read_error(client, plan, failure)
-    if failure.kind is FailureKind.OLD_WORKERS_LACK_FUNCTIONS:
-        return UseTasks(TasksReason.OLD_WORKERS)
     raise error
 
 

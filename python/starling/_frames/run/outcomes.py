@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from starling._frames.expressions import Expr
 
@@ -19,12 +19,6 @@ class ReplanReason(enum.Enum):
     SHUFFLED_GROUPS = "Dask's optimizer shuffles groups that were assumed to have one partition"
     PARQUET_REFUSED = "the engine has refused a Parquet file"
     OTHER_CSV_READER = "the engine has refused CSV, which tasks can read"
-    OLD_WORKERS = "workers of an earlier release cannot write a join"
-
-
-class TasksReason(enum.Enum):
-    NO_FRAGMENTS = "the plan leaves nothing to the engine"
-    OLD_WORKERS = "workers of an earlier release lack a function"
 
 
 class Done(NamedTuple):
@@ -37,10 +31,10 @@ class Replan(NamedTuple):
 
 
 class UseTasks(NamedTuple):
-    reason: TasksReason
+    """The plan leaves nothing to the engine."""
 
-
-Outcome: TypeAlias = Done | Replan | UseTasks
+    reason: ReplanReason | None
+    """The finding that has led to this plan, unless it is the first."""
 
 
 class PlanOutdated(Exception):
