@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import concurrent.futures
 import importlib
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 
 class StarlingError(Exception):
@@ -13,6 +13,9 @@ class StarlingError(Exception):
 
 class ClusterLost(StarlingError, ConnectionError):
     """The connection to the cluster was lost. Create a new `Client`."""
+
+    code: Literal["nobody_listens", "no_secret", "port_in_use", "refused", "program_ended", "other"] = "other"
+    """Why a client or a worker could not join the cluster."""
 
 
 class FutureCancelledError(concurrent.futures.CancelledError):

@@ -221,7 +221,7 @@ enum CliError {
         .path.display(),
         command = command_name()
     )]
-    SchedulerFileTimeout { path: PathBuf, problem: String },
+    SchedulerFileTimeout { path: PathBuf, problem: String, is_refused: bool },
     #[error("no node answers at {0}: start one there, or check the addresses")]
     NoAnswer(String),
     #[error(

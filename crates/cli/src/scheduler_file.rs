@@ -10,11 +10,13 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use starling_actors::{Cluster, ConnectOptions};
 use starling_core::ids::NodeId;
+use starling_pyhost::companion::JoinFailure;
 use starling_runtime::mesh::{Mesh, Multiaddr};
 use starling_runtime::whole_file;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::client::join_failure;
 use super::{CliError, eprint_line};
 
 /// The longest time that nodes and commands wait for the file.
@@ -108,17 +110,17 @@ pub(super) async fn find_cluster(
     let mut has_printed = false;
     loop {
         let probe_timeout = started_at.elapsed().min(deadline.saturating_duration_since(Instant::now()));
-        let problem = match read(path) {
+        let (problem, is_refused) = match read(path) {
             Ok(addrs) => {
                 match find_responsive(addrs, connect_options, probe_timeout.clamp(PROBE_TIMEOUT, WAIT_TIMEOUT)).await {
                     Ok(addrs) => return Ok(addrs),
                     Err(problem) => problem,
                 }
             }
-            Err(problem) => problem,
+            Err(problem) => (problem, false),
         };
         if Instant::now() >= deadline {
-            return Err(CliError::SchedulerFileTimeout { path: path.to_owned(), problem });
+            return Err(CliError::SchedulerFileTimeout { path: path.to_owned(), problem, is_refused });
         }
         if !has_printed {
             eprint_line(format_args!("waiting for the scheduler that writes {}: {problem}", path.display()));
@@ -158,23 +160,26 @@ pub(super) fn parse_content(text: &str) -> Result<Vec<String>, String> {
     if content.addresses.is_empty() { Err("it has no addresses".to_owned()) } else { Ok(content.addresses) }
 }
 
-/// Probes all addresses concurrently, and moves the first that answers to the front.
+/// Probes all addresses concurrently, and moves the first that answers to the front. Fails with the problem, and
+/// whether that is a refusal.
 async fn find_responsive(
     mut addrs: Vec<String>,
     connect_options: &ConnectOptions,
     probe_timeout: Duration,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>, (String, bool)> {
     let mut probes = JoinSet::new();
     for (index, addr) in addrs.iter().cloned().enumerate() {
         let connect_options = connect_options.clone();
         probes.spawn(async move { Cluster::status_of(&addr, connect_options).await.map(|_| index) });
     }
-    let mut problem = "no node answers at its addresses".to_owned();
+    let mut problem = ("no node answers at its addresses".to_owned(), false);
     let first = async {
         while let Some(joined) = probes.join_next().await {
             match joined {
                 Ok(Ok(index)) => return Some(index),
-                Ok(Err(error)) => problem = error.to_string(),
+                Ok(Err(error)) => {
+                    problem = (error.to_string(), join_failure::of_cluster(&error) == JoinFailure::Refused)
+                }
                 // The runtime is shutting down.
                 Err(_) => {}
             }

@@ -40,6 +40,23 @@ pub struct HostedInfo {
     pub worker: Option<String>,
 }
 
+/// Why a program cannot get a cluster. Python's `ClusterLost.code` has these names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum JoinFailure {
+    /// No node listens at the address, perhaps because the scheduler has yet to start.
+    NobodyListens,
+    /// This machine has no secret of the cluster.
+    NoSecret,
+    /// The port on which the companion should listen is taken.
+    PortInUse,
+    /// The secret or the ticket is not usable, or the nodes do not admit each other.
+    Refused,
+    /// Any other reason.
+    Other,
+}
+
 impl Companion {
     /// Opens the inherited socket with this file descriptor.
     ///
@@ -52,9 +69,9 @@ impl Companion {
     }
 
     /// Reports to the program why it cannot get a cluster.
-    pub fn refuse(&self, error: &str) {
+    pub fn refuse(&self, code: JoinFailure, error: &str) {
         // The program may have exited.
-        let _ = self.handshake(&json!({"protocol": PROTOCOL, "error": error}));
+        let _ = self.handshake(&json!({"protocol": PROTOCOL, "error": error, "code": code}));
     }
 
     /// Serves the program's requests until it exits or closes the socket.

@@ -10,7 +10,6 @@ from starling import errors
 from starling._clusters.deploy.companion import Companion
 from starling._core.durations import deadline, seconds
 from starling._protocol.call_format import StandIn
-from starling._protocol.failure_kinds import FailureKind, classify
 from starling._settings import config, loggers
 from starling._settings.table import SETTINGS
 from starling.plugins._preload import Preload
@@ -43,8 +42,7 @@ def connect(
         try:
             return join(limit)
         except errors.ClusterLost as error:
-            lacks_secret = classify(error).kind is FailureKind.NO_SECRET and time_left_for_secret() != 0
-            is_early = lacks_secret or classify(error).kind is FailureKind.NOBODY_LISTENS
+            is_early = error.code == "nobody_listens" or (error.code == "no_secret" and time_left_for_secret() != 0)
             if not (is_early and (StandIn.is_used or _CONNECT_TIMEOUT in settings)) or time_left() == 0:
                 raise
         time.sleep(_RETRY_SECONDS)

@@ -1,4 +1,4 @@
-"""Classifies the failures of which only a text arrives from a node, so that no other module matches on wording."""
+"""Classifies the failures of tasks. The released `TaskFailure` has only a text, and no other module matches on that."""
 
 from __future__ import annotations
 
@@ -12,15 +12,9 @@ class FailureKind(enum.Enum):
 
     SOURCE_CHANGED = "the program has already received a result of the earlier output"
     SAVED_RESULT_LOST = "^a saved result can no longer be read"
-    OLD_WORKERS_LACK_FUNCTIONS = "the workers lack the functions of pandas"
-    OLD_WORKERS_CANNOT_WRITE_JOIN = "the workers cannot write a join|workers do not know the function dask_partition"
     META_MISMATCH = "MetaMismatch"
     PARQUET_REFUSED = "Parquet error"
     CSV_BLOCK_UNREADABLE = r"cannot read block (?P<block>\d+) of (?P<source>\S+):"
-    NOBODY_LISTENS = "^nobody listens"
-    NO_SECRET = "^no cluster secret was found"
-    PORT_IN_USE = "in use"
-    JOIN_REFUSED = "secret|ticket|exit code"
     OTHER = ""
 
 

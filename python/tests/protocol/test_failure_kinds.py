@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import socket
 from pathlib import Path
 
 import pytest
@@ -19,6 +20,7 @@ ALLOWED = {
     "'scipy backend'": "an error of xarray",
     "os.path.join(os.path.dirname(path), '')": "an error of the user's module",
     "_NETWORK_ERROR": "the output of uv",
+    "str(loaded)": "compares an exception with its unpickled copy",
     "oom.ADVICE": "avoids repeating the advice",
     "MISSING_MODULE_ADVICE": "avoids repeating the advice",
 }
@@ -33,15 +35,17 @@ def is_error_text(node: ast.AST) -> bool:
 
 def matches_in(source: str) -> list[str]:
     """The searches in `str(error)` that are not allowed."""
-    found = []
-    for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.Compare) and isinstance(node.ops[0], (ast.In, ast.NotIn)):
+    found, nodes = [], list(ast.walk(ast.parse(source)))
+    names = {ast.unparse(it.targets[0]) for it in nodes if isinstance(it, ast.Assign) and is_error_text(it.value)}
+    for node in nodes:
+        if isinstance(node, ast.Compare) and isinstance(node.ops[0], (ast.In, ast.NotIn, ast.Eq, ast.NotEq)):
             operands = [node.left, *node.comparators]
         elif isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr in TEXT_TESTS:
             operands = [node.func.value, *node.args]
         else:
             continue
-        has_text = any(is_error_text(item) for operand in operands for item in ast.walk(operand))
+        items = [item for operand in operands for item in ast.walk(operand)]
+        has_text = any(is_error_text(it) or (isinstance(it, ast.Name) and it.id in names) for it in items)
         if has_text and ALLOWED.keys().isdisjoint(map(ast.unparse, operands)):
             found.append(ast.unparse(node))
     return found
@@ -54,25 +58,49 @@ def test_no_module_matches_on_the_text_of_an_error() -> None:
 
 
 @pytest.mark.parametrize(
-    "source", ["'a' in str(error).lower()", "str(last_error).startswith('a')", "re.search('a', repr(self.failure))"]
+    "source",
+    [
+        "'a' in str(error).lower()",
+        "str(last_error).startswith('a')",
+        "re.search('a', repr(self.failure))",
+        "text = str(error); text == 'a'",
+    ],
 )
 def test_a_new_match_is_found(source: str) -> None:
-    assert matches_in(source) == [source]
+    assert matches_in(source) == [source.rpartition("; ")[2]]
 
 
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ("nobody listens on /ip4/127.0.0.1/tcp/1: start the node there first", (FailureKind.NOBODY_LISTENS,)),
-        ("no cluster secret was found (/a): copy it", (FailureKind.NO_SECRET,)),
-        ("the ticket has expired", (FailureKind.JOIN_REFUSED,)),
         ("task a raised MetaMismatch: column 'ticket' is float64", (FailureKind.META_MISMATCH,)),
         (
             "RuntimeError: cannot read block 12 of read-a1: ValueError: x",
             (FailureKind.CSV_BLOCK_UNREADABLE, "read-a1", 12),
         ),
-        ("the task says that nobody listens", (FailureKind.OTHER,)),
+        ("the task says that a saved result can no longer be read", (FailureKind.OTHER,)),
     ],
 )
 def test_a_failure_has_a_kind_and_fields(text: str, expected: tuple[FailureKind]) -> None:
     assert classify(starling.StarlingError(text)) == ClassifiedFailure(*expected)
+
+
+def code_of(function, *args, **options) -> str:
+    with pytest.raises(starling.ClusterLost) as caught:
+        function(*args, **options)
+    return caught.value.code
+
+
+def test_a_failure_to_join_has_a_code(tmp_path, monkeypatch) -> None:
+    monkeypatch.delenv("STARLING_SECRET", raising=False)
+    (other := tmp_path / "secret").write_text("x" * 64)
+    other.chmod(0o600)
+    with starling.LocalCluster(n_workers=1, threads_per_worker=1) as cluster, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        nowhere, port = f"127.0.0.1:{closed.getsockname()[1]}", int(cluster.scheduler_address.rpartition(":")[2])
+        assert code_of(starling.Client, nowhere, secret_file=other) == "nobody_listens"
+        assert code_of(starling.Client, cluster.scheduler_address, secret_file=other) == "refused"
+        assert code_of(starling.LocalCluster, n_workers=1, scheduler_port=port) == "port_in_use"
+        monkeypatch.setenv("HOME", str(tmp_path))
+        monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+        assert code_of(starling.Client, nowhere) == "no_secret"

@@ -2,6 +2,7 @@
 //! `starling.Client`.
 
 mod hosted;
+pub(crate) mod join_failure;
 mod local_worker;
 mod shared_machine;
 mod worker;
@@ -29,7 +30,6 @@ use super::devices::{self, DeviceOptions};
 use super::launch::interface;
 use super::parse::{MemoryLimit, parse_addrs, parse_duration, parse_memory_limit, parse_resources};
 use super::run_loop::is_loopback;
-use super::ticket_text::redact_tickets;
 use super::{CliError, connect, io_threads, start_runtime};
 
 /// The options of `starling client`.
@@ -126,8 +126,7 @@ pub(super) fn client(options: &ClientOptions) -> Result<(), CliError> {
     let (cluster, hosted, hosting) = match runtime.block_on(cluster(options)) {
         Ok(started) => started,
         Err(error) => {
-            // The program raises it as an exception, so it is not printed as well.
-            companion.refuse(&redact_tickets(&error.to_string()));
+            join_failure::report(&companion, &error);
             return Ok(());
         }
     };

@@ -7,11 +7,10 @@ use starling_pyhost::{AddedSlots, HostError, PythonPoolGuard};
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 
-use super::ClientOptions;
+use super::{ClientOptions, join_failure};
 use crate::connect::resolve_connection;
 use crate::dask_command::wait_for_end;
 use crate::parse::parse_addrs;
-use crate::ticket_text::redact_tickets;
 use crate::{CliError, devices, scheduler_file};
 
 /// A worker that has registered, and the client beside it.
@@ -33,7 +32,7 @@ pub(super) fn serve(
     let HostedWorker { node, slots, hosting, cluster, info } = match runtime.block_on(start(options, name)) {
         Ok(worker) => worker,
         Err(error) => {
-            companion.refuse(&redact_tickets(&error.to_string()));
+            join_failure::report(&companion, &error);
             return Ok(());
         }
     };

@@ -131,10 +131,10 @@ class Companion:
         parent_socket.settimeout(None)
         if not frames:
             code = self._process.wait(_EXIT_SECONDS)
-            raise errors.ClusterLost(f"{find_binary()} has ended with exit code {code}")
+            raise _join_error(f"{find_binary()} has ended with exit code {code}", "program_ended")
         response: dict[str, Any] = json.loads(frames[0].body)
         if "error" in response:
-            raise errors.ClusterLost(response["error"])
+            raise _join_error(response["error"], response.get("code", "other"))
         if response.get("protocol") != wire.PROTOCOL:
             raise errors.VersionMismatch(
                 f"{find_binary()} speaks version {response.get('protocol')} of the protocol and this package version "
@@ -147,3 +147,9 @@ class Companion:
         self.session.lose("this client was closed: create a new one")
         self.connection.close()
         _os.wait_or_kill(self._process, _EXIT_SECONDS + _HAND_OVER_SECONDS * self.session.has_fired)
+
+
+def _join_error(message: str, code: Any) -> errors.ClusterLost:
+    error = errors.ClusterLost(message)
+    error.code = code
+    return error

@@ -17,7 +17,6 @@ from starling._core import addresses
 from starling._core.durations import deadline
 from starling._diagnostics import stalls, versions
 from starling._protocol.call_format import StandIn
-from starling._protocol.failure_kinds import FailureKind, classify
 from starling._settings.config import user_settings
 from starling._settings.security import has_certificates
 from starling.errors import ClusterLost
@@ -54,7 +53,7 @@ def configured_address() -> str | None:
 
 def is_refusal(error: Exception) -> bool:
     """True if a companion has failed to join for a reason that waiting for the scheduler does not remove."""
-    return classify(error).kind in (FailureKind.NO_SECRET, FailureKind.PORT_IN_USE, FailureKind.JOIN_REFUSED)
+    return isinstance(error, ClusterLost) and error.code not in ("nobody_listens", "other")
 
 
 def _loopback_address_in(scheduler_file: str | os.PathLike[str]) -> str | None:

@@ -18,7 +18,6 @@ from starling._clusters.servers.scheduler import SHUTDOWN_VARIABLE
 from starling._core import event_loop
 from starling._core.durations import deadline
 from starling._core.session import Session
-from starling._protocol.failure_kinds import FailureKind, classify
 
 _TOTAL_SECONDS: Final = 180.0
 _STEP_SECONDS: Final = 30.0
@@ -71,7 +70,7 @@ def shut_down(address: str, secret_file: str | None = None, n_workers: int = 0) 
 def _is_gone(address: str, error: Exception) -> bool:
     # A scheduler on loopback may have had a secret of its own, which it removes when it ends.
     is_local = "://127." in address or "://[::1]" in address
-    return (kind := classify(error).kind) is FailureKind.NOBODY_LISTENS or (is_local and kind is FailureKind.NO_SECRET)
+    return isinstance(error, errors.ClusterLost) and error.code in ("nobody_listens", *["no_secret"] * is_local)
 
 
 def _request(session: Session) -> bool:

@@ -29,7 +29,6 @@ from starling._core import addresses
 from starling._core.durations import deadline, seconds
 from starling._dask_hooks import dask_config
 from starling._distributed.utils import Status
-from starling._protocol.failure_kinds import FailureKind, classify
 from starling._settings import config, nodes
 from starling._worker.threads import ThreadHost
 from starling._worker.worker_info import Worker
@@ -273,4 +272,4 @@ def _host_towards(target: str) -> str:
 
 def _is_transient(error: errors.ClusterLost, has_port_range: bool) -> bool:
     """True if the scheduler may not have started yet, or another worker has taken the port first."""
-    return has_port_range if classify(error).kind is FailureKind.PORT_IN_USE else not connecting.is_refusal(error)
+    return has_port_range if error.code == "port_in_use" else not connecting.is_refusal(error)
