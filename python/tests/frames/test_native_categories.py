@@ -2,6 +2,7 @@
 
 import dask
 import dask.dataframe as dd
+import numpy as np
 import pandas as pd
 import pytest
 from frame_comparison import strict_difference
@@ -136,3 +137,11 @@ def test_a_step_that_has_run_needs_no_second_check_of_its_source(rows):
     # The step's dtype is not that of `meta`, so a new plan takes its stored rows.
     with dask.config.set({"starling.native": "require"}):
         check(rows.assign(capped=rows.n.where(rows.n > 3, float("inf")))[rows.n != 5])
+
+
+def test_a_check_that_reads_a_source_again_needs_only_its_own_fields(tmp_path):
+    times = pd.Series(pd.date_range("2020", periods=12)).mask(DATA.n == 5)
+    write_files(tmp_path, DATA.assign(t=times, same=[*"xxxxyzyzzzzz"]), 4)
+    rows = dd.read_parquet(sorted(map(str, tmp_path.glob("*.parquet"))))
+    rows = rows.assign(step=np.sinh(rows.n), year=rows.t.dt.year)
+    check(rows[rows.same != "y"])

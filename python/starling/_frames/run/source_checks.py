@@ -88,8 +88,8 @@ def category_queries(translator: Translator, names: Collection[str]) -> list[tup
 def check_categories(client: Client, translator: Translator, names: Collection[str], tables: Mapping[str, Any]) -> None:
     found, checks = translator.findings.sources, translator.category_checks.items()
     columns = [item for name, item in checks if name in names and isinstance(item, CategoryColumn)]
-    # A table that only a finished stage has read was checked before that, and has been released.
-    columns = [column for column in columns if column.table in names]
+    # A field that only a finished stage has read was checked before that, and is not read again.
+    columns = [column for column in columns if column.field in names]
     for column in columns:
         if len(tables[column.table].futures) > 4 * _SAMPLE_PARTITIONS:
             sample = tables[column.table].reports(client, _SAMPLE_PARTITIONS)
