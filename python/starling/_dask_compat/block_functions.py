@@ -37,7 +37,7 @@ _NAMES_BY_MODULE: Final = {
     "dask.array.reshape": "_reshape_blockwise",
     "dask.array.routines": "_inner_apply_along_axis",
     "dask.array.wrap": "_broadcast_trick_inner",
-    "flox.aggregations": "var_chunk",
+    "flox.aggregations": "_mean_finalize var_chunk",
     "flox.core": """_aggregate _expand_dims _extract_result _lazy_factorize_wrapper _ravel_factorized _reduce_blockwise
         _simple_combine chunk_reduce reindex_intermediates""",
     "flox.dask": "_aggregate _expand_dims _extract_result _simple_combine reindex_intermediates",

@@ -454,3 +454,9 @@ def test_a_rule_that_fails_its_check_warns_and_leaves_the_call_to_the_original(m
     monkeypatch.setitem(table.RULES, "numpy.where", wrong)
     with pytest.warns(NativeWarning, match="numpy.where fails its check"):
         assert call(np.where, np.array([True, False]), 1, 2).tolist() == [1, 2]
+
+
+@pytest.mark.parametrize("function", [np.fmax, np.fmin, np.maximum, np.minimum])
+def test_a_constant_bound_keeps_the_sign_of_zero(function):
+    block = np.full((365, 100), -0.0)
+    assert_same(force(call(function, block, 0.0)), function(block, 0.0))

@@ -331,3 +331,11 @@ def test_random_xarray_programs_agree_with_dask(tmp_path):
         for seed in range(SEED, SEED + CASES // 10):
             array_differential.check(seed, tmp_path, get)
     assert {"read", "operator", "mean_chunk", "chunk_reduce"} <= counts.keys()
+
+
+def test_an_aggregation_of_the_user_gets_wide_counts_whatever_its_name():
+    block = da.from_array(np.arange(1, 41, dtype="f4").reshape(2, 20) ** 2 + 0.125, chunks=(-1, 5))
+    steps = {"chunk": ("sum", "nanlen"), "combine": ("sum", "sum"), "finalize": np.divide, "fill_value": (0, 0)}
+    own = flox.Aggregation("sum", **steps, dtypes=(np.float32, np.intp), final_dtype=np.float64)
+    result, _ = groupby_reduce(block, np.arange(20) % 3, func=own, engine="numpy", method="map-reduce")
+    np.testing.assert_array_equal(compute(result)[0], result.compute(scheduler="sync"), strict=True)

@@ -27,8 +27,9 @@ _COSTS: Final = dict.fromkeys(("divide", "sqrt", "reciprocal"), 3) | dict.fromke
     1,
 )
 _OTHER_COST: Final = 16
-_SLOW_FOR_CONSTANTS: Final = ("fmax", "fmin", "maximum", "minimum")
-"""Their loops gather an operand whose stride is 0, which takes ten times as long as to read it from a tile."""
+_SLOW_FOR_CONSTANTS: Final = ("maximum", "minimum")
+"""Their loops gather an operand whose stride is 0, which takes ten times as long as to read it from a tile. Those of
+`fmax` and `fmin` would then choose another sign of zero."""
 _CACHED_ELEMENTS_MAX: Final = 128 * 1024
 _UNKNOWN_DTYPE: Final = "the dtype is not one of real numbers or booleans"
 

@@ -137,9 +137,8 @@ def simple_combine(original: Any, partials: Any, agg: Any, *args: Any, **options
 def _takes_narrow_counts(agg: Any) -> bool:
     """True if the counts are only compared, or divide floats of the final dtype. A quotient of `float32` has the same
     bits as one that was computed in `float64`."""
-    name, final = agg.name.removeprefix("nan"), agg.dtype["final"]
-    is_mean = name == "mean" and final in (np.float32, np.float64) and agg.dtype["intermediate"][0] == final
-    return is_mean or name in ("sum", "min", "max")
+    final, divides = agg.dtype["final"], name_of(agg.finalize) == "flox.mean_finalize"
+    return agg.finalize is None or (divides and final.kind == "f" and agg.dtype["intermediate"][0] == final)
 
 
 def _keep_narrow(counts: Any) -> Any:
