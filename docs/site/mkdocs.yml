@@ -104,6 +104,7 @@ nav:
       - command-line.md
   - Reference:
       - reference/python.md
+      - reference/dask-names.md
       - reference/python-setup.md
       - reference/resume.md
       - reference/native-frames.md

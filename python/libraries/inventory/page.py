@@ -1,4 +1,4 @@
-"""Writes the generated part of the manual's page of differences: `python/libraries/check --page`."""
+"""Writes the generated part of the manual's page of Dask's names: `python/libraries/check --page`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from starling._distributed import refused
 from starling._settings import options, table
 from starling._settings.support import Status, Support, warns
 
-PAGE: Final = Path(__file__).parents[3] / "docs" / "dask-differences.md"
+PAGE: Final = Path(__file__).parents[3] / "docs" / "reference" / "dask-names.md"
 _MARKER: Final = "<!-- `python/libraries/check --page` generates the rest of this page. -->\n"
 _CLUSTER: Final = re.compile(r"^\w*Cluster")
 _HEADINGS: Final = {

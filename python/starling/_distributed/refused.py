@@ -1,4 +1,4 @@
-"""The deliberately unsupported parts of `distributed`, each with an alternative. See `docs/dask-differences.md`."""
+"""The deliberately unsupported parts of `distributed`, each with an alternative. The manual lists them."""
 
 from typing import Final
 

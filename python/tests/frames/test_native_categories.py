@@ -144,4 +144,5 @@ def test_a_check_that_reads_a_source_again_needs_only_its_own_fields(tmp_path):
     write_files(tmp_path, DATA.assign(t=times, same=[*"xxxxyzyzzzzz"]), 4)
     rows = dd.read_parquet(sorted(map(str, tmp_path.glob("*.parquet"))))
     rows = rows.assign(step=np.sinh(rows.n), year=rows.t.dt.year)
-    check(rows[rows.same != "y"])
+    # The years of NaT end in a decline, and not in an error about the other categories.
+    check(rows[rows.same != "y"], "declined")
