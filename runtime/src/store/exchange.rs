@@ -1,4 +1,4 @@
-//! The store's side of an exchange: hands parts to joins, and counts bytes for the scheduler.
+//! The store's side of an exchange: hands parts to shuffle reads, and counts bytes for the scheduler.
 
 use std::io;
 
@@ -13,7 +13,7 @@ use crate::parts::{Parts, encode_part};
 use crate::value::shared::{self, SharedWriter};
 use crate::value::{Encoded, Value};
 
-/// While managed memory is below the limit divided by this, a join may keep whole cuts in memory.
+/// While managed memory is below the limit divided by this, a shuffle read may keep whole shuffle writes in memory.
 const WHOLE_CUTS_DIVISOR: u64 = 8;
 
 /// The size from which a part is copied into shared memory, in which a task's process reads it without another copy.
@@ -29,7 +29,7 @@ impl Store {
         events.append(&mut self.exchange_events.lock());
     }
 
-    /// Counts the size of a join's partition. `inputs` are the values that it has loaded.
+    /// Counts the size of a shuffle read's partition. `inputs` are the values that it has loaded.
     pub(crate) fn count_partition(&self, execution: &Execution, inputs: &[Value]) {
         let Some(part) = execution.part else { return };
         let part_bytes = |(id, value): (&TaskId, &Value)| match (Parts::of(value), value) {
@@ -38,9 +38,9 @@ impl Store {
             (None, Value::Encoded(_)) => encode_part(value, part.index).map_or(0, |encoded| encoded.nbytes()),
             (None, Value::Live(_)) => 0,
         };
-        let cuts = execution.inputs.iter().zip(inputs).skip(part.from as usize);
-        if cuts.len() > 1 {
-            self.record_event(ExchangeEvent::Loaded { join: execution.task, nbytes: cuts.map(part_bytes).sum() });
+        let writes = execution.inputs.iter().zip(inputs).skip(part.from as usize);
+        if writes.len() > 1 {
+            self.record_event(ExchangeEvent::Loaded { join: execution.task, nbytes: writes.map(part_bytes).sum() });
         }
     }
 
@@ -58,8 +58,8 @@ impl Store {
         }
     }
 
-    /// Reduces a value to one part, if memory may become short. A join takes all cuts, so that none could be spilled
-    /// while it runs.
+    /// Reduces a value to one part, if memory may become short. A shuffle read takes all shuffle writes, so that none
+    /// could be spilled while it runs.
     pub(super) fn detach_part(&self, value: Value, number: u32) -> Value {
         let is_short = self.thresholds().is_some_and(|it| self.managed_bytes() > it.limit / WHOLE_CUTS_DIVISOR);
         let Some(parts) = Parts::of(&value).filter(|_| is_short) else { return value };

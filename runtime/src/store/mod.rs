@@ -23,8 +23,8 @@
 //!
 //! `config` has the thresholds, `spill` the eviction policy, and `disk` the file format. `split_file` keeps files
 //! within `ulimit -f`, `read_failures` counts failed reads, and `scratch` provides temporary files for tasks.
-//! `shared_limit` puts several stores under one limit. `part_index` locates the parts of a spilled value, and `exchange`
-//! hands parts to tasks.
+//! `shared_limit` puts several stores under one limit. `part_index` locates the parts of a spilled value, and
+//! `exchange` hands parts to tasks.
 
 mod config;
 mod disk;
@@ -452,7 +452,7 @@ impl Store {
     }
 
     /// The output if it is in memory, otherwise its disk location and sequence number. Updates the LRU clock,
-    /// unless only a part of a cut is used.
+    /// unless only a part of a shuffle write is used.
     fn touch(&self, task: TaskId, is_for_part: bool) -> Option<Result<Value, (DiskLocation, u64)>> {
         let stored = self.values.get(&task)?;
         if let Some(spill) = self.spill.as_ref().filter(|_| !is_for_part || stored.class != SpillClass::Cut) {
@@ -575,8 +575,8 @@ impl Store {
         self.spill.as_ref().map(|spill| spill.thresholds)
     }
 
-    /// Requests spilling of `excess` bytes because process memory is too high. If `is_memory_low` is true, all new outputs
-    /// go straight to disk until the next call.
+    /// Requests spilling of `excess` bytes because process memory is too high. If `is_memory_low` is true, all new
+    /// outputs go straight to disk until the next call.
     pub(crate) fn request_spill(&self, excess: u64, is_memory_low: bool) {
         if let Some(spill) = &self.spill {
             spill

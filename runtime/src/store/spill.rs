@@ -63,7 +63,8 @@ pub(super) enum SpillClass {
     /// One that tasks take as a whole moves to the ordinary queue.
     Cut,
     Ordinary,
-    /// A part that was fetched for a join which is about to run. It is spilled only above the `refuse` threshold.
+    /// A part that was fetched for a shuffle read which is about to run. It is spilled only above the `refuse`
+    /// threshold.
     FetchedPart,
 }
 

@@ -1,11 +1,11 @@
-//! Input sets: one record that stands for many outputs, so that M cuts and B joins have M + B edges.
+//! Input sets: one record that stands for many outputs, so that M shuffle writes and B shuffle reads have M + B edges.
 //!
 //! A set is submitted as a task of the kind [`INPUT_SET`], whose inputs are its *members*. It never runs, and has no
-//! output. A *join* names sets as its last inputs, and is a short form of the task that names all their members there.
-//! Its payload lacks the last arguments, which are these members.
+//! output. A *shuffle read* names sets as its last inputs, and is a short form of the task that names all their members
+//! there. Its payload lacks the last arguments, which are these members.
 //!
-//! The long form is restored as late as possible: by the join's worker, or by whoever sends the join to a node of
-//! protocol 10.
+//! The long form is restored as late as possible: by the shuffle read's worker, or by whoever sends the shuffle read to
+//! a node of protocol 10.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ pub const INPUT_SET_NAME: &str = "input set";
 /// The variant of an argument that is an input, in the runtime's encoding of a payload.
 const INPUT_ARGUMENT: u8 = 1;
 
-/// An upper bound of the bytes that a member adds to the long form of a join.
+/// An upper bound of the bytes that a member adds to the long form of a shuffle read.
 const MEMBER_BYTES_MAX: usize = 10;
 
 /// A member of an input set, as workers know it. The fields are those of [`InputAt`].
@@ -77,19 +77,19 @@ fn append_argument(payload: &mut Vec<u8>, mut position: usize) {
     payload.push(position as u8);
 }
 
-/// Rewrites submitted joins to their long form, for a scheduler of protocol 10.
+/// Rewrites submitted shuffle reads to their long form, for a scheduler of protocol 10.
 #[derive(Debug, Default)]
 pub struct SetExpansion {
     members: FixedMap<TaskId, Vec<u32>>,
 }
 
 impl SetExpansion {
-    /// True if one of these tasks is a set or a join.
+    /// True if one of these tasks is a set or a shuffle read.
     pub fn applies_to(&self, tasks: &[TaskSpec]) -> bool {
         tasks.iter().any(|spec| spec.kind == INPUT_SET || self.member_count(spec) > 0)
     }
 
-    /// Remembers the task if it is a set, and expands it if it is a join of sets that came before.
+    /// Remembers the task if it is a set, and expands it if it is a shuffle read of sets that came before.
     pub fn expand(&mut self, mut spec: TaskSpec) -> TaskSpec {
         if spec.kind == INPUT_SET {
             self.members.insert(spec.task, spec.inputs.to_vec());
@@ -153,12 +153,12 @@ mod tests {
 
     #[test]
     fn the_long_form_has_an_input_and_an_argument_for_each_member() {
-        let (sets, join) = ([spec(301, INPUT_SET, 1..101), spec(302, INPUT_SET, 101..301)], [0, 301, 302]);
-        let tasks = sets.into_iter().chain([spec(303, KindId(1), join)]).collect();
-        let [join] = &SetExpansion::expand_entry(&entry(tasks)).unwrap().tasks[..] else { panic!("a set is left") };
+        let (sets, read) = ([spec(301, INPUT_SET, 1..101), spec(302, INPUT_SET, 101..301)], [0, 301, 302]);
+        let tasks = sets.into_iter().chain([spec(303, KindId(1), read)]).collect();
+        let [read] = &SetExpansion::expand_entry(&entry(tasks)).unwrap().tasks[..] else { panic!("a set is left") };
         let arguments = (1..301_u32).flat_map(|position| postcard::to_stdvec(&(1_u8, position)).unwrap());
-        assert_eq!(join.inputs.to_vec(), Vec::from_iter(0..301));
-        assert_eq!(join.payload, Vec::from_iter([9].into_iter().chain(arguments)));
+        assert_eq!(read.inputs.to_vec(), Vec::from_iter(0..301));
+        assert_eq!(read.payload, Vec::from_iter([9].into_iter().chain(arguments)));
     }
 
     #[test]

@@ -76,7 +76,7 @@ pub enum WorkerMessage {
     /// The process that ran a task of the function `name` has ended, while the worker on `node` continues. The
     /// scheduler counts it like a lost worker, and runs the task again.
     ProcessEnded { task: TaskId, attempt: Attempt, name: String, node: Option<NodeId>, message: String },
-    /// Bytes of exchanges, for display. Those of a join are sent before its completion. Not in protocol 10.
+    /// Bytes of exchanges, for display. Those of a shuffle read are sent before its completion. Not in protocol 10.
     ExchangeEvents(Vec<ExchangeEvent>),
     /// An execution has produced an output with this fingerprint. Sent before the task's completion, and again before
     /// each inventory. Not in protocol 10.

@@ -230,7 +230,7 @@ impl Envelope for WorkerOrder {
         match self {
             WorkerOrder::Base(message) => Some(message),
             WorkerOrder::Discard { .. } => None,
-            // The scheduler expands the joins of such a worker.
+            // The scheduler expands the shuffle reads of such a worker.
             WorkerOrder::DescribeSet { .. } | WorkerOrder::UpdateSet { .. } | WorkerOrder::ForgetSet { .. } => None,
         }
     }

@@ -16,20 +16,20 @@ const EXCHANGES_MAX: usize = 100;
 /// The maximum number of partitions whose sizes give the median.
 const SAMPLES_MAX: u32 = 1024;
 
-/// The number of partitions that are remembered as counted. A later one counts again if its join runs again.
+/// The number of partitions that are remembered as counted. A later one counts again if its shuffle read runs again.
 const COUNTED_PARTITIONS_MAX: u32 = 1 << 20;
 
-/// The maximum number of spilled cuts whose exchange is not known yet. Beyond it, the oldest is forgotten.
+/// The maximum number of spilled shuffle writes whose exchange is not known yet. Beyond it, the oldest is forgotten.
 const UNASSIGNED_MAX: usize = 1 << 16;
 
-/// The number of a cut's dependents that are searched for a join.
+/// The number of a shuffle write's dependents that are searched for a shuffle read.
 const SCAN_MAX: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct ExchangeTable {
-    /// The exchanges by their first cut.
+    /// The exchanges by their first shuffle write.
     exchanges: BTreeMap<TaskId, Exchange>,
-    /// The spilled bytes of cuts that had no join yet.
+    /// The spilled bytes of shuffle writes that had no shuffle read yet.
     unassigned: BTreeMap<TaskId, u64>,
     /// The number of changes.
     clock: u64,
@@ -48,18 +48,18 @@ struct Exchange {
 impl ExchangeTable {
     pub(super) fn record(&mut self, event: ExchangeEvent, cluster: &ClusterState) {
         match event {
-            ExchangeEvent::Fetched { join, nbytes } => {
-                let Some((exchange, _)) = self.exchange_of(join, cluster) else { return };
+            ExchangeEvent::Fetched { join: read, nbytes } => {
+                let Some((exchange, _)) = self.exchange_of(read, cluster) else { return };
                 exchange.stats.sent_bytes = exchange.stats.sent_bytes.saturating_add(nbytes);
             }
-            ExchangeEvent::Loaded { join, nbytes } => {
-                let Some((exchange, partition)) = self.exchange_of(join, cluster) else { return };
+            ExchangeEvent::Loaded { join: read, nbytes } => {
+                let Some((exchange, partition)) = self.exchange_of(read, cluster) else { return };
                 exchange.add_partition(partition, nbytes);
             }
-            ExchangeEvent::Spilled { cut, nbytes } => {
-                let total = match join_of(cut, cluster).and_then(|join| self.exchange_of(join, cluster)) {
+            ExchangeEvent::Spilled { cut: write, nbytes } => {
+                let total = match read_of(write, cluster).and_then(|read| self.exchange_of(read, cluster)) {
                     Some((exchange, _)) => &mut exchange.stats.spilled_bytes,
-                    None => self.unassigned.entry(cut).or_default(),
+                    None => self.unassigned.entry(write).or_default(),
                 };
                 *total = total.saturating_add(nbytes);
                 if self.unassigned.len() > UNASSIGNED_MAX {
@@ -80,29 +80,30 @@ impl ExchangeTable {
         self.exchanges.values().map(with_median).collect()
     }
 
-    /// The exchange of a join, which is created if necessary, and the join's partition. `None` for any other task.
-    fn exchange_of(&mut self, join: TaskId, cluster: &ClusterState) -> Option<(&mut Exchange, u32)> {
-        let record = cluster.jobs.get(join)?;
+    /// The exchange of a shuffle read, which is created if necessary, and the shuffle read's partition. `None` for any
+    /// other task.
+    fn exchange_of(&mut self, read: TaskId, cluster: &ClusterState) -> Option<(&mut Exchange, u32)> {
+        let record = cluster.jobs.get(read)?;
         let part = record.part.filter(|part| part.of.get() > 1)?;
-        let mut cuts = cuts_of(cluster.jobs.job(join.job)?, record).map(|index| TaskId::new(join.job, index));
-        let (first_cut, second_cut) = (cuts.next()?, cuts.next()?);
-        if !self.exchanges.contains_key(&first_cut) {
+        let mut writes = writes_of(cluster.jobs.job(read.job)?, record).map(|index| TaskId::new(read.job, index));
+        let (first_write, second_write) = (writes.next()?, writes.next()?);
+        if !self.exchanges.contains_key(&first_write) {
             let mut stats = ExchangeStats {
-                job: join.job,
-                first_cut: first_cut.index,
+                job: read.job,
+                first_cut: first_write.index,
                 name: cluster.kinds.name(record.kind),
                 partitions: part.of.get(),
                 ..ExchangeStats::default()
             };
-            for cut in [first_cut, second_cut].into_iter().chain(cuts) {
+            for write in [first_write, second_write].into_iter().chain(writes) {
                 stats.sources += 1;
-                stats.spilled_bytes = stats.spilled_bytes.saturating_add(self.unassigned.remove(&cut).unwrap_or(0));
+                stats.spilled_bytes = stats.spilled_bytes.saturating_add(self.unassigned.remove(&write).unwrap_or(0));
             }
             self.evict_if_full();
-            self.exchanges.insert(first_cut, Exchange { stats, ..Exchange::default() });
+            self.exchanges.insert(first_write, Exchange { stats, ..Exchange::default() });
         }
         self.clock += 1;
-        let exchange = self.exchanges.get_mut(&first_cut)?;
+        let exchange = self.exchanges.get_mut(&first_write)?;
         exchange.changed_at = self.clock;
         Some((exchange, part.index))
     }
@@ -139,8 +140,8 @@ impl Exchange {
 }
 
 /// The indices of the outputs of which a task takes a part, also as members of a set.
-fn cuts_of<'a>(job: &'a Job, join: &'a SchedulerTask) -> impl Iterator<Item = u32> {
-    let inputs = join.inputs.iter().skip(join.part.map_or(usize::MAX, |part| part.from as usize));
+fn writes_of<'a>(job: &'a Job, read: &'a SchedulerTask) -> impl Iterator<Item = u32> {
+    let inputs = read.inputs.iter().skip(read.part.map_or(usize::MAX, |part| part.from as usize));
     let members = move |input: &'a u32| match job.get(*input) {
         Some(record) if record.is_set => record.inputs.as_slice(),
         _ => std::slice::from_ref(input),
@@ -149,10 +150,10 @@ fn cuts_of<'a>(job: &'a Job, join: &'a SchedulerTask) -> impl Iterator<Item = u3
 }
 
 /// A task that takes a part of this output or set.
-fn join_of(cut: TaskId, cluster: &ClusterState) -> Option<TaskId> {
-    let dependents = cluster.jobs.get(cut)?.dependents.iter().take(SCAN_MAX);
-    dependents.map(|index| TaskId::new(cut.job, *index)).find_map(|task| match cluster.jobs.get(task)? {
-        record if record.is_set => join_of(task, cluster),
+fn read_of(write: TaskId, cluster: &ClusterState) -> Option<TaskId> {
+    let dependents = cluster.jobs.get(write)?.dependents.iter().take(SCAN_MAX);
+    dependents.map(|index| TaskId::new(write.job, *index)).find_map(|task| match cluster.jobs.get(task)? {
+        record if record.is_set => read_of(task, cluster),
         record => record.part.map(|_| task),
     })
 }

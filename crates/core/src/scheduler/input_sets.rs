@@ -4,14 +4,14 @@
 //! released --> waiting <---- a member is lost ---- memory ("complete": no holders and no bytes)
 //!                 \------ all members are in memory ---^
 //! ```
-//! Unlike a task, a complete set still needs its inputs. When a member is lost, the joins that are assigned continue:
-//! either they have their parts, or their worker hands them back. All others wait for the set again.
+//! Unlike a task, a complete set still needs its inputs. When a member is lost, the shuffle reads that are assigned
+//! continue: either they have their parts, or their worker hands them back. All others wait for the set again.
 //!
-//! **Retention.** A lost output of a join needs every member, so a set that has been complete stays until the
-//! dependents of its joins have finished. If such a dependent is a set, its joins must have finished too. This is
-//! checked when the set stops being needed, and at every tick after that.
+//! **Retention.** A lost output of a shuffle read needs every member, so a set that has been complete stays until the
+//! dependents of its shuffle reads have finished. If such a dependent is a set, its shuffle reads must have finished
+//! too. This is checked when the set stops being needed, and at every tick after that.
 //!
-//! **Workers** get the members with their first join, and later only those whose holders have changed.
+//! **Workers** get the members with their first shuffle read, and later only those whose holders have changed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,8 +48,8 @@ struct ActiveSet {
     changes: Vec<u32>,
     /// The workers that know the set, each with the number of `changes` that it knows; `None` if it has missed some.
     workers: BTreeMap<WorkerId, Option<usize>>,
-    /// The joins that may still have unfinished dependents.
-    unchecked_joins: Vec<u32>,
+    /// The shuffle reads that may still have unfinished dependents.
+    unchecked_reads: Vec<u32>,
 }
 
 impl SetTable {
@@ -62,26 +62,27 @@ impl SetTable {
         self.0.get(&task).map(|set| set.nbytes)
     }
 
-    /// True if a set that nothing needs has to stay. All calls for a set together examine each join about twice.
+    /// True if a set that nothing needs has to stay. All calls for a set together examine each shuffle read about
+    /// twice.
     pub(super) fn retains(&mut self, jobs: &JobTable, task: TaskId) -> bool {
         let Some((set, job)) = self.0.get_mut(&task).zip(jobs.job(task.job)) else { return false };
-        let may_be_needed = |join: &u32| job.get(*join).is_some_and(|join| has_unfinished_dependents(job, join));
-        let any_may_be_needed = |joins: &mut Vec<u32>| {
-            while joins.pop_if(|join| !may_be_needed(join)).is_some() {}
-            !joins.is_empty()
+        let may_be_needed = |read: &u32| job.get(*read).is_some_and(|read| has_unfinished_dependents(job, read));
+        let any_may_be_needed = |reads: &mut Vec<u32>| {
+            while reads.pop_if(|read| !may_be_needed(read)).is_some() {}
+            !reads.is_empty()
         };
-        if any_may_be_needed(&mut set.unchecked_joins) {
+        if any_may_be_needed(&mut set.unchecked_reads) {
             return true;
         }
-        // Joins that were checked before may have got new dependents.
-        set.unchecked_joins = job.get(task.index).map_or_else(Vec::new, |record| record.dependents.to_vec());
-        any_may_be_needed(&mut set.unchecked_joins)
+        // Shuffle reads that were checked before may have got new dependents.
+        set.unchecked_reads = job.get(task.index).map_or_else(Vec::new, |record| record.dependents.to_vec());
+        any_may_be_needed(&mut set.unchecked_reads)
     }
 }
 
-fn has_unfinished_dependents(job: &Job, join: &SchedulerTask) -> bool {
+fn has_unfinished_dependents(job: &Job, read: &SchedulerTask) -> bool {
     let is_unfinished = |record: &SchedulerTask| record.state.is_pending() || (record.is_set && record.waiters > 0);
-    join.waiters > 0 && join.dependents.iter().rev().any(|index| job.get(*index).is_some_and(is_unfinished))
+    read.waiters > 0 && read.dependents.iter().rev().any(|index| job.get(*index).is_some_and(is_unfinished))
 }
 
 impl ActiveSet {
@@ -108,7 +109,7 @@ fn describe_members(job: &Job, indices: &[u32], pool: &WorkerPool) -> Vec<SetMem
         Some(SetMember { index: *index, attempt: record.attempt, nbytes: *nbytes, holders })
     };
     let members: Vec<SetMember> = indices.iter().filter_map(describe).collect();
-    debug_assert_eq!(members.len(), indices.len(), "a join is assigned while its set is incomplete");
+    debug_assert_eq!(members.len(), indices.len(), "a read is assigned while its set is incomplete");
     members
 }
 
@@ -128,7 +129,7 @@ pub(super) fn set_problem(job: &Job, submission: &[TaskSpec], spec: &TaskSpec) -
 }
 
 impl ClusterState {
-    /// Completes a set whose members are all in memory. Its joins wait for one input less.
+    /// Completes a set whose members are all in memory. Its shuffle reads wait for one input less.
     pub(super) fn complete_set(&mut self, task: TaskId) {
         let Some(job) = self.jobs.job_mut(task.job) else { return };
         job.set_state(task.index, StateData::Memory { nbytes: 0, holders: SmallVec::new() });
@@ -136,7 +137,7 @@ impl ClusterState {
         let set = self.sets.0.entry(task).or_default();
         let mut by_holder: BTreeMap<PoolSlot, u64> = BTreeMap::new();
         set.nbytes = 0;
-        let (members, joins) = (record.inputs.clone(), record.dependents.clone());
+        let (members, reads) = (record.inputs.clone(), record.dependents.clone());
         for member in members {
             let Some(member) = job.get_mut(member) else { continue };
             member.is_set_member = true;
@@ -148,10 +149,10 @@ impl ClusterState {
         }
         let main_holder = by_holder.into_iter().find(|(_, local_bytes)| *local_bytes > set.nbytes / 2);
         set.main_holder = main_holder.and_then(|(slot, _)| self.pool.get(slot)).map(|worker| worker.id);
-        for join in joins {
-            if let Some(StateData::Waiting { unfinished }) = job.get_mut(join).map(|record| &mut record.state) {
+        for read in reads {
+            if let Some(StateData::Waiting { unfinished }) = job.get_mut(read).map(|record| &mut record.state) {
                 *unfinished -= 1;
-                self.pending.ready.extend((*unfinished == 0).then_some(TaskId::new(task.job, join)));
+                self.pending.ready.extend((*unfinished == 0).then_some(TaskId::new(task.job, read)));
             }
         }
     }
@@ -194,18 +195,18 @@ impl ClusterState {
         })
     }
 
-    /// The number of a join's sets that have lost a member since it was assigned.
+    /// The number of a shuffle read's sets that have lost a member since it was assigned.
     pub(super) fn incomplete_sets(&self, task: TaskId) -> u32 {
         self.sets_of(task).filter(|(_, record, _)| !record.state.is_memory()).count() as u32
     }
 
-    /// True if the output is a member of one of the join's sets.
-    pub(super) fn is_member_for(&self, join: TaskId, output: TaskId) -> bool {
-        output.job == join.job && self.sets_of(join).any(|(_, record, _)| record.inputs.contains(&output.index))
+    /// True if the output is a member of one of the shuffle read's sets.
+    pub(super) fn is_member_for(&self, read: TaskId, output: TaskId) -> bool {
+        output.job == read.job && self.sets_of(read).any(|(_, record, _)| record.inputs.contains(&output.index))
     }
 
-    /// The time to fetch a join's parts, in microseconds. It counts as run time, so that a worker gets only one join
-    /// more than it has threads unless their inputs are small.
+    /// The time to fetch a shuffle read's parts, in microseconds. It counts as run time, so that a worker gets only one
+    /// shuffle read more than it has threads unless their inputs are small.
     pub(super) fn set_fetch_us(&self, task: TaskId) -> u32 {
         let times = self.sets_of(task).map(|(_, record, bytes)| {
             (bytes / FETCH_BYTES_PER_US).saturating_add(record.inputs.len() as u64 * PART_US)
@@ -213,9 +214,10 @@ impl ClusterState {
         u32::try_from(times.fold(0, u64::saturating_add)).unwrap_or(u32::MAX)
     }
 
-    /// For a join that reads mostly its sets: the worker that holds most of the largest, or `Some(None)` if all workers
-    /// are equally good. The join then waits among the roots, and goes to the next worker with capacity.
-    pub(super) fn worker_for_join(&self, task: TaskId) -> Option<Option<PoolSlot>> {
+    /// For a shuffle read that reads mostly its sets: the worker that holds most of the largest, or `Some(None)` if all
+    /// workers are equally good. The shuffle read then waits among the roots, and goes to the next worker with
+    /// capacity.
+    pub(super) fn worker_for_read(&self, task: TaskId) -> Option<Option<PoolSlot>> {
         let (set, _, set_bytes) = self.sets_of(task).max_by_key(|(.., bytes)| *bytes)?;
         let mut inputs = self.jobs.get(task)?.input_sizes();
         let bytes_max = set_bytes.max(COMMON_BYTES_MAX);
@@ -266,17 +268,17 @@ impl ClusterState {
 }
 
 impl Scheduler {
-    /// Makes a complete set wait for a member that is lost, and with it the joins that are not assigned. Does nothing
-    /// for other tasks.
+    /// Makes a complete set wait for a member that is lost, and with it the shuffle reads that are not assigned. Does
+    /// nothing for other tasks.
     pub(super) fn interrupt_set(&mut self, task: TaskId, effects: &mut Outputs) {
         let Some(record) = self.cluster.jobs.get(task).filter(|record| record.is_set) else { return };
-        let joins = record.dependents.clone();
+        let reads = record.dependents.clone();
         self.cluster.jobs.set_state(task, StateData::Waiting { unfinished: 1 });
-        for join in joins.into_iter().map(|index| TaskId::new(task.job, index)) {
-            match self.cluster.jobs.get_mut(join).map(|record| &mut record.state) {
+        for read in reads.into_iter().map(|index| TaskId::new(task.job, index)) {
+            match self.cluster.jobs.get_mut(read).map(|record| &mut record.state) {
                 Some(StateData::Waiting { unfinished }) => *unfinished += 1,
                 Some(StateData::Queued { .. } | StateData::NoWorker) => {
-                    self.transition(join, StateData::Waiting { unfinished: 1 }, effects);
+                    self.transition(read, StateData::Waiting { unfinished: 1 }, effects);
                 }
                 _ => {}
             }

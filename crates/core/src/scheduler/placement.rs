@@ -52,7 +52,7 @@ pub(super) struct PlacementScratch {
 impl ClusterState {
     /// Assigns each task that has become ready to a worker, or queues it.
     pub(super) fn place_ready(&mut self, effects: &mut Outputs) {
-        // An input set that becomes complete makes its joins ready.
+        // An input set that becomes complete makes its shuffle reads ready.
         while !self.pending.ready.is_empty() {
             let mut ready = std::mem::take(&mut self.pending.ready);
             for task in ready.drain(..) {
@@ -87,7 +87,7 @@ impl ClusterState {
             self.unrunnable.push(priority, task);
             return;
         }
-        let best = match self.worker_for_join(task) {
+        let best = match self.worker_for_read(task) {
             Some(best) => best,
             None if record.inputs.is_empty() || self.has_only_common_inputs(task) => None,
             None => self.best_worker(task),

@@ -243,7 +243,7 @@ impl Scheduler {
             {
                 self.restore_output(task, attempt, nbytes, &holders, effects);
             }
-            // The joins that workers still run are adopted only if their sets are complete.
+            // The shuffle reads that workers still run are adopted only if their sets are complete.
             None if is_set && is_pending && unfinished == 0 => self.cluster.complete_set(task),
             claim => {
                 self.cluster.discard_claim(task, claim, effects);

@@ -17,7 +17,7 @@ use super::{Scheduler, TaskState};
 
 impl Scheduler {
     /// Changes a task's state and cleans up after the old one: its queue entry, its assignment, or its replicas. The
-    /// caller sets up the new state, but need not count the incomplete [sets](super::input_sets) of a join.
+    /// caller sets up the new state, but need not count the incomplete [sets](super::input_sets) of a reader.
     pub(super) fn transition(&mut self, task: TaskId, mut next: StateData, effects: &mut Outputs) {
         if let StateData::Waiting { unfinished } = &mut next
             && self.cluster.phase_of(task).is_some()

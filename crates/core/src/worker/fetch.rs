@@ -14,8 +14,9 @@ use super::{AssignedState, Effect, Worker};
 /// The maximum number of outputs that one fetch asks for.
 const FETCH_TASKS_MAX: usize = 1_000;
 
-/// The size in bytes from which a fetch does not continue with the parts of a later join, which would delay the first.
-const JOIN_BATCH_BYTES_MIN: u64 = 256 * 1024;
+/// The size in bytes from which a fetch does not continue with the parts of a later shuffle read, which would delay the
+/// first.
+const READ_BATCH_BYTES_MIN: u64 = 256 * 1024;
 
 /// Another worker.
 #[derive(Debug)]
@@ -118,8 +119,8 @@ impl Worker {
         self.start_lookups(effects);
     }
 
-    /// Takes the peer with the most urgent output. Among equal ones it is the next after this worker, so that the joins
-    /// of an exchange do not all begin with the same holders.
+    /// Takes the peer with the most urgent output. Among equal ones it is the next after this worker, so that the
+    /// shuffle reads of an exchange do not all begin with the same holders.
     fn pop_fetchable(&mut self) -> Option<WorkerId> {
         let first = *self.fetchable_peers.first()?;
         let later = self.own_id.and_then(|own_id| self.fetchable_peers.range((first.0, own_id)..).next());
@@ -137,7 +138,7 @@ impl Worker {
             let Some(missing) = self.missing.get_mut(&task) else { break };
             if last_priority.replace(missing.priority) != Some(missing.priority)
                 && task.is_part()
-                && bytes >= JOIN_BATCH_BYTES_MIN
+                && bytes >= READ_BATCH_BYTES_MIN
             {
                 break;
             }
@@ -214,8 +215,8 @@ impl Worker {
     pub(super) fn on_arrived(&mut self, task: TaskId, value: ValueInfo, effects: &mut WorkerEffects) {
         let Some(missing) = self.missing.get_mut(&task) else { return };
         missing.state = FetchState::Fetch;
-        if let Some(join) = missing.first_waiter().filter(|_| task.is_part()) {
-            self.joins.count_fetched(join, value.nbytes);
+        if let Some(read) = missing.first_waiter().filter(|_| task.is_part()) {
+            self.shuffle_reads.count_fetched(read, value.nbytes);
         }
         self.on_written(task, value, effects);
     }

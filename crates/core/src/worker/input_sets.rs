@@ -1,5 +1,5 @@
-//! The [input sets](crate::protocol::INPUT_SET) that the scheduler has described. A join's assignment is expanded on
-//! arrival, so the rest of the worker sees only the members.
+//! The [input sets](crate::protocol::INPUT_SET) that the scheduler has described. A shuffle read's assignment is
+//! expanded on arrival, so the rest of the worker sees only the members.
 
 use std::sync::Arc;
 

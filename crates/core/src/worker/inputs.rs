@@ -65,7 +65,7 @@ pub(super) enum FetchState {
     /// The output waits to be fetched, and is in the queues of all untried holders. Either a holder is known, or the
     /// task is assigned here, or a registry lookup is pending.
     Fetch,
-    /// The part belongs to a [join](super::joins) that waits for memory.
+    /// The part belongs to a [shuffle read](super::shuffle_reads) that waits for memory.
     Deferred,
     /// A request to this peer is in flight.
     Flight { from: WorkerId },

@@ -93,8 +93,8 @@ impl Worker {
                 }
             }
             FetchState::Deferred => {
-                let mut joins = self.joins.deferred().filter_map(|join| self.assignments.get(&join));
-                assert!(joins.any(|join| join.inputs.contains(&task)), "{task} is deferred without a deferred join");
+                let mut reads = self.shuffle_reads.deferred().filter_map(|read| self.assignments.get(&read));
+                assert!(reads.any(|read| read.inputs.contains(&task)), "{task} is deferred without a deferred read");
             }
             FetchState::Flight { from } => {
                 let batch = self.batches.get(&from);

@@ -141,7 +141,7 @@ impl Worker {
             || self.status.is_paused()
             || self.status.current != reported
             || self.stopping_reported > 0
-            || self.joins.needs_ticks()
+            || self.shuffle_reads.needs_ticks()
             || self.running.values().any(RunningTask::is_dropped)
     }
 

@@ -46,8 +46,9 @@
 //!
 //! - `scheduler_messages`: the handlers; `failover`: reconnecting; `hand_back`: draining and lost inputs.
 //! - `inputs`: dependency tracking; `fetch`: transfers from peers; `registry_lookup`: publishing and finding outputs;
-//!   `pins`: outputs that are bound to this worker; `joins`: memory for the parts of a task;
-//!   `input_sets`: the members of the sets that joins name; `stale_outputs`: fingerprints, and outputs that have changed.
+//!   `pins`: outputs that are bound to this worker; `shuffle_reads`: memory for the parts of a task;
+//!   `input_sets`: the members of the sets that tasks name;
+//!   `stale_outputs`: fingerprints, and outputs that have changed.
 //! - `ready`: the ready queue; `execute`: running tasks; `limits`: timeouts, resources and memory;
 //!   `allocations`: cores and devices.
 //! - `invariants`: the checks that hold between events.
@@ -60,12 +61,12 @@ mod hand_back;
 mod input_sets;
 mod inputs;
 mod invariants;
-mod joins;
 mod limits;
 mod pins;
 mod ready;
 mod registry_lookup;
 mod scheduler_messages;
+mod shuffle_reads;
 mod stale_outputs;
 
 #[cfg(test)]
@@ -92,11 +93,11 @@ use self::failover::discard_scheduler_messages;
 use self::fetch::{FetchBatch, PeerWorker};
 use self::input_sets::InputSets;
 use self::inputs::{MissingInput, StoredOutput, ValueInfo};
-use self::joins::Joins;
 use self::limits::{ResourcesInUse, StatusReports};
 pub use self::pins::PinChange;
 use self::ready::{ReadyEntry, ReadyTasks};
 use self::registry_lookup::RegistryLookup;
+use self::shuffle_reads::ShuffleReads;
 use self::stale_outputs::StaleOutputs;
 
 /// An event that the worker reacts to.
@@ -381,7 +382,7 @@ pub struct Worker {
     stale_outputs: StaleOutputs,
     /// The missing inputs of assignments, and outputs that are being fetched.
     missing: FixedMap<TaskId, MissingInput>,
-    joins: Joins,
+    shuffle_reads: ShuffleReads,
     input_sets: InputSets,
     ready: ReadyTasks,
     /// The ready tasks that wait for a resource which a running task uses.
@@ -445,7 +446,7 @@ impl Worker {
             pins: BTreeMap::new(),
             stale_outputs: StaleOutputs::default(),
             missing: FixedMap::default(),
-            joins: Joins::default(),
+            shuffle_reads: ShuffleReads::default(),
             input_sets: InputSets::default(),
             ready: ReadyTasks::default(),
             constrained: Vec::new(),
@@ -557,7 +558,7 @@ impl Worker {
         }
         self.hand_back_if_draining(effects);
         self.hand_back_withdrawn(effects);
-        self.admit_joins(effects);
+        self.admit_reads(effects);
         self.start_fetches(effects);
         self.start_executions(effects);
         if self.stopping_reported > 0 {

@@ -1,4 +1,4 @@
-//! Tests of input sets. Tasks 0 and 1 are cuts, 2 is their set, and the following ones are joins.
+//! Tests of input sets. Tasks 0 and 1 are shuffle writes, 2 is their set, and the following ones are shuffle reads.
 
 use std::num::NonZeroU32;
 
@@ -13,7 +13,7 @@ fn set(index: u32, members: &[u32]) -> TaskSpec {
     TaskSpec { kind: INPUT_SET, ..intermediate(index, members) }
 }
 
-fn join(mut spec: TaskSpec) -> TaskSpec {
+fn read(mut spec: TaskSpec) -> TaskSpec {
     spec.options.part = Some(PartOf { index: spec.task.index - 3, of: NonZeroU32::new(8).unwrap(), from: 0 });
     spec
 }
@@ -29,8 +29,8 @@ fn finish(env: &mut Env, index: u32) -> u32 {
     worker.0
 }
 
-/// Two workers that have computed one cut each.
-fn after_cuts(rest: impl IntoIterator<Item = TaskSpec>) -> Env {
+/// Two workers that have computed one shuffle write each.
+fn after_writes(rest: impl IntoIterator<Item = TaskSpec>) -> Env {
     let mut env = Env::new(&[1, 1]);
     env.submit(exchange(rest));
     assert_eq!([finish(&mut env, 0), finish(&mut env, 1)], [1, 2]);
@@ -43,7 +43,7 @@ fn states<const N: usize>(env: &Env, indices: [u32; N]) -> [TaskState; N] {
 
 #[test]
 fn a_worker_of_protocol_10_gets_the_members_as_inputs() {
-    let mut env = after_cuts([join(spec(3, &[2]))]);
+    let mut env = after_writes([read(spec(3, &[2]))]);
     let Some(ToWorker::Compute(assignment)) = env.take_to_workers().pop() else { panic!("no assignment") };
     let inputs: Vec<_> = assignment.inputs.iter().map(|it| (it.task, it.nbytes, it.holders[0].0)).collect();
     assert_eq!(inputs, [(task(0), 2, 1), (task(1), 2, 2)]);
@@ -73,7 +73,7 @@ fn a_worker_learns_the_members_once_and_then_only_changes() {
         job: task(0).job,
         token: 0,
         kinds: Vec::new(),
-        tasks: vec![join(spec(index, &[2]))],
+        tasks: vec![read(spec(index, &[2]))],
     };
     assert_eq!(orders(&mut env, submit(3)), ["describe 2", "compute with 1"]);
     assert_eq!(orders(&mut env, submit(4)), ["compute with 1"]);
@@ -84,8 +84,8 @@ fn a_worker_learns_the_members_once_and_then_only_changes() {
 }
 
 #[test]
-fn the_loss_of_a_worker_repeats_its_cuts_and_lets_other_joins_continue() {
-    let mut env = after_cuts((3..9).map(|index| join(spec(index, &[2]))));
+fn the_loss_of_a_worker_repeats_its_writes_and_lets_other_reads_continue() {
+    let mut env = after_writes((3..9).map(|index| read(spec(index, &[2]))));
     let on = |env: &Env, worker| {
         let is_there = |index: &u32| env.scheduler.processing_on(task(*index)).is_some_and(|it| it.0.0 == worker);
         (3..9).filter(is_there).collect::<Vec<_>>()
@@ -94,7 +94,7 @@ fn the_loss_of_a_worker_repeats_its_cuts_and_lets_other_joins_continue() {
     assert_eq!((survivors.len(), on(&env, 2).len()), (2, 2));
     env.lose(2);
     assert_eq!(on(&env, 1), survivors);
-    assert_eq!(env.scheduler.counts().get(TaskState::Waiting), 5, "the set and the other joins");
+    assert_eq!(env.scheduler.counts().get(TaskState::Waiting), 5, "the set and the other reads");
     finish(&mut env, survivors[0]);
     env.missing(1, survivors[1], 1, &[(1, &[2])]);
     assert_eq!(states(&env, [0, 1, survivors[1]]), [TaskState::Memory, TaskState::Processing, TaskState::Waiting]);
@@ -103,16 +103,16 @@ fn the_loss_of_a_worker_repeats_its_cuts_and_lets_other_joins_continue() {
 }
 
 #[test]
-fn a_member_that_a_join_cannot_fetch_is_computed_again() {
-    let mut env = after_cuts([join(spec(3, &[2]))]);
+fn a_member_that_a_read_cannot_fetch_is_computed_again() {
+    let mut env = after_writes([read(spec(3, &[2]))]);
     let (worker, _) = env.scheduler.processing_on(task(3)).unwrap();
     env.missing(worker.0, 3, 1, &[(1, &[2])]);
     assert_eq!(states(&env, [0, 1, 3]), [TaskState::Memory, TaskState::Processing, TaskState::Waiting]);
 }
 
 #[test]
-fn cuts_stay_until_the_dependents_of_the_joins_have_finished() {
-    let mut env = after_cuts([join(intermediate(3, &[2])), spec(4, &[3])]);
+fn writes_stay_until_the_dependents_of_the_reads_have_finished() {
+    let mut env = after_writes([read(intermediate(3, &[2])), spec(4, &[3])]);
     finish(&mut env, 3);
     env.tick_after(TICK_US);
     assert_eq!(states(&env, [0, 1]), [TaskState::Memory; 2]);
@@ -122,16 +122,16 @@ fn cuts_stay_until_the_dependents_of_the_joins_have_finished() {
 }
 
 #[test]
-fn a_result_that_the_client_holds_keeps_no_cuts() {
-    let mut env = after_cuts([join(spec(3, &[2]))]);
+fn a_result_that_the_client_holds_keeps_no_writes() {
+    let mut env = after_writes([read(spec(3, &[2]))]);
     finish(&mut env, 3);
     assert_eq!(states(&env, [0, 1, 3]), [TaskState::Released, TaskState::Released, TaskState::Memory]);
 }
 
 #[test]
 fn a_chain_of_exchanges_keeps_only_the_previous_one() {
-    let joins = |index| join(intermediate(index, &[index - 1]));
-    let mut env = after_cuts([joins(3), set(4, &[3]), joins(5), set(6, &[5]), join(spec(7, &[6]))]);
+    let reads = |index| read(intermediate(index, &[index - 1]));
+    let mut env = after_writes([reads(3), set(4, &[3]), reads(5), set(6, &[5]), read(spec(7, &[6]))]);
     finish(&mut env, 3);
     env.tick_after(TICK_US);
     assert_eq!(env.state(0), TaskState::Memory);
@@ -141,9 +141,9 @@ fn a_chain_of_exchanges_keeps_only_the_previous_one() {
 }
 
 #[test]
-fn the_error_of_a_cut_reaches_the_joins_and_a_retry_repeats_the_exchange() {
+fn the_error_of_a_write_reaches_the_reads_and_a_retry_repeats_the_exchange() {
     let mut env = Env::new(&[1]);
-    env.submit(exchange([join(spec(3, &[2]))]));
+    env.submit(exchange([read(spec(3, &[2]))]));
     finish(&mut env, 0);
     env.fail(1, 1, 1);
     assert_eq!(env.scheduler.failure(task(3)).map(|failure| failure.task), Some(task(1)));
@@ -153,12 +153,12 @@ fn the_error_of_a_cut_reaches_the_joins_and_a_retry_repeats_the_exchange() {
 }
 
 #[test]
-fn a_new_scheduler_adopts_the_cuts_and_a_running_join() {
+fn a_new_scheduler_adopts_the_writes_and_a_running_read() {
     let mut env = Env::recovering(Term(2), |_| {});
     env.join(1, 1);
     env.inventory(1, &[(0, 1, 10), (1, 1, 10)], &[(3, 1, false)]);
     env.resume(0);
-    env.restore(0, exchange([join(spec(3, &[2]))]), 4);
+    env.restore(0, exchange([read(spec(3, &[2]))]), 4);
     env.event(Event::Recovered);
     assert_eq!(env.scheduler.processing_on(task(3)), Some((WorkerId(1), Attempt(1))));
 }
@@ -174,7 +174,7 @@ fn empty_and_nested_sets_are_refused() {
 
 #[test]
 fn a_set_gets_no_holder_whatever_workers_and_clients_say() {
-    let mut env = after_cuts([join(spec(3, &[2]))]);
+    let mut env = after_writes([read(spec(3, &[2]))]);
     env.worker(1, FromWorker::Replica { task: task(2), attempt: Attempt(0), frees_heard: 0 });
     env.inventory(2, &[(2, 0, 10)], &[]);
     env.client(0, FromClient::Replicate { token: 0, tasks: vec![task(2)], copies: 2 });
@@ -182,15 +182,15 @@ fn a_set_gets_no_holder_whatever_workers_and_clients_say() {
 }
 
 #[test]
-fn a_join_that_names_a_set_twice_is_neither_accepted_nor_restored() {
+fn a_read_that_names_a_set_twice_is_neither_accepted_nor_restored() {
     let mut env = Env::new(&[1]);
-    env.submit(exchange([join(spec(3, &[2, 0, 2]))]));
+    env.submit(exchange([read(spec(3, &[2, 0, 2]))]));
     assert!(env.take()[0].contains("it names an input set twice"));
 
     let mut env = Env::recovering(Term(2), |_| {});
     env.join(1, 1);
     env.resume(0);
-    env.restore(0, exchange([join(spec(3, &[2, 0, 2]))]), 4);
+    env.restore(0, exchange([read(spec(3, &[2, 0, 2]))]), 4);
     env.event(Event::Recovered);
     assert_eq!(env.state(3), TaskState::Erred);
 }

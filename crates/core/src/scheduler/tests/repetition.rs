@@ -12,14 +12,14 @@ use crate::scheduler::{Event, TaskState};
 use crate::spec::{PartOf, TaskSpec};
 use crate::wire::{FromClient, KeptName, WorkerInfo};
 
-/// The cut 0, and the joins 1 and 2.
+/// The shuffle write 0, and the shuffle reads 1 and 2.
 fn shuffle() -> Vec<TaskSpec> {
-    let join = |index: u32| {
-        let mut join = spec(index + 1, &[0]);
-        join.options.part = Some(PartOf { index, of: NonZeroU32::new(2).unwrap(), from: 0 });
-        join
+    let read = |index: u32| {
+        let mut read = spec(index + 1, &[0]);
+        read.options.part = Some(PartOf { index, of: NonZeroU32::new(2).unwrap(), from: 0 });
+        read
     };
-    vec![intermediate(0, &[]), join(0), join(1)]
+    vec![intermediate(0, &[]), read(0), read(1)]
 }
 
 fn add_worker(env: &mut Env, protocol: u32) {
@@ -56,7 +56,7 @@ fn finished_shuffle(protocol: u32) -> Env {
     env
 }
 
-/// Loses join 2 and recomputes the cut. Returns the states of both joins.
+/// Loses shuffle read 2 and recomputes the shuffle write. Returns the states of both shuffle reads.
 fn recompute(env: &mut Env, fingerprint: u64) -> [TaskState; 2] {
     env.client(0, FromClient::Unreachable { task: task(2), holders: vec![WorkerId(1)] });
     run(env, 0, Some(fingerprint));
@@ -129,15 +129,15 @@ fn a_new_scheduler_without_the_fingerprint_repeats_the_dependents_or_warns() {
 }
 
 #[test]
-fn a_join_that_runs_while_its_set_is_incomplete_is_repeated() {
+fn a_read_that_runs_while_its_set_is_incomplete_is_repeated() {
     let mut env = Env::new(&[]);
     add_worker(&mut env, V11);
-    let join = |index: u32| {
-        let mut join = spec(index + 2, &[1]);
-        join.options.part = Some(PartOf { index, of: NonZeroU32::new(2).unwrap(), from: 0 });
-        join
+    let read = |index: u32| {
+        let mut read = spec(index + 2, &[1]);
+        read.options.part = Some(PartOf { index, of: NonZeroU32::new(2).unwrap(), from: 0 });
+        read
     };
-    env.submit(vec![intermediate(0, &[]), TaskSpec { kind: INPUT_SET, ..intermediate(1, &[0]) }, join(0), join(1)]);
+    env.submit(vec![intermediate(0, &[]), TaskSpec { kind: INPUT_SET, ..intermediate(1, &[0]) }, read(0), read(1)]);
     run(&mut env, 0, Some(7));
     report(&mut env, VersionReport::Known(Vec::new()));
     env.missing(1, 2, 1, &[(0, &[1])]);

@@ -1,4 +1,4 @@
-//! Tests of the memory that joins reserve for their parts, and of their resistance to stealing.
+//! Tests of the memory that shuffle reads reserve for their parts, and of their resistance to stealing.
 
 use super::env::{Env, assignment, part_of_8, task};
 use crate::protocol::ExchangeEvent;
@@ -13,10 +13,10 @@ fn worker(nthreads: u32, memory_limit: u64) -> Env {
 }
 
 /// Assigns a task that takes the part with its own index, of one megabyte, from an output on worker 1.
-fn assign_join(env: &mut Env, index: u32) {
-    let mut join = Assignment { part: Some(part_of_8(index, 0)), ..assignment(index, &[(0, &[1])]) };
-    join.inputs[0].nbytes = MB;
-    env.assign(join);
+fn assign_read(env: &mut Env, index: u32) {
+    let mut read = Assignment { part: Some(part_of_8(index, 0)), ..assignment(index, &[(0, &[1])]) };
+    read.inputs[0].nbytes = MB;
+    env.assign(read);
 }
 
 fn deliver(env: &mut Env, part: u32) {
@@ -24,9 +24,9 @@ fn deliver(env: &mut Env, part: u32) {
 }
 
 #[test]
-fn the_next_join_is_prefetched_alone_and_a_third_waits_for_memory() {
+fn the_next_read_is_prefetched_alone_and_a_third_waits_for_memory() {
     let mut env = worker(1, 8 * MB);
-    (1..=3).for_each(|index| assign_join(&mut env, index));
+    (1..=3).for_each(|index| assign_read(&mut env, index));
     deliver(&mut env, 1);
     deliver(&mut env, 2);
     env.expect(&["fetch 0/1 from 1", "fetch 0/2 from 1", "run 1#1 (0/1)"]);
@@ -35,9 +35,9 @@ fn the_next_join_is_prefetched_alone_and_a_third_waits_for_memory() {
 }
 
 #[test]
-fn a_join_that_exceeds_the_limit_is_admitted_alone() {
+fn a_read_that_exceeds_the_limit_is_admitted_alone() {
     let mut env = worker(2, MB / 2);
-    (1..=2).for_each(|index| assign_join(&mut env, index));
+    (1..=2).for_each(|index| assign_read(&mut env, index));
     deliver(&mut env, 1);
     env.expect(&["fetch 0/1 from 1", "run 1#1 (0/1)"]);
     env.cancel(1, 1);
@@ -45,9 +45,9 @@ fn a_join_that_exceeds_the_limit_is_admitted_alone() {
 }
 
 #[test]
-fn a_suspended_join_does_not_block_the_joins_that_it_may_wait_for() {
+fn a_suspended_read_does_not_block_the_reads_that_it_may_wait_for() {
     let mut env = worker(1, MB);
-    (1..=2).for_each(|index| assign_join(&mut env, index));
+    (1..=2).for_each(|index| assign_read(&mut env, index));
     deliver(&mut env, 1);
     env.expect(&["fetch 0/1 from 1", "run 1#1 (0/1)"]);
     env.suspended(1, 1);
@@ -55,9 +55,9 @@ fn a_suspended_join_does_not_block_the_joins_that_it_may_wait_for() {
 }
 
 #[test]
-fn a_deferred_join_whose_holder_has_gone_is_handed_back() {
+fn a_deferred_read_whose_holder_has_gone_is_handed_back() {
     let mut env = worker(1, MB);
-    (1..=3).for_each(|index| assign_join(&mut env, index));
+    (1..=3).for_each(|index| assign_read(&mut env, index));
     env.lose_peer(1);
     env.fetched_parts(1, &[(0, 1, None)]);
     env.take_effects();
@@ -65,11 +65,11 @@ fn a_deferred_join_whose_holder_has_gone_is_handed_back() {
 }
 
 #[test]
-fn a_join_with_fetched_parts_is_stolen_only_after_a_long_wait() {
+fn a_read_with_fetched_parts_is_stolen_only_after_a_long_wait() {
     for is_delayed in [false, true] {
         let mut env = worker(1, 8 * MB);
         env.compute(7, &[]);
-        assign_join(&mut env, 1);
+        assign_read(&mut env, 1);
         deliver(&mut env, 1);
         env.steal(1, 1);
         env.tick(199_000);
@@ -87,17 +87,17 @@ fn a_join_with_fetched_parts_is_stolen_only_after_a_long_wait() {
 }
 
 #[test]
-fn a_deferred_join_is_stolen_at_once() {
+fn a_deferred_read_is_stolen_at_once() {
     let mut env = worker(1, MB);
-    (1..=2).for_each(|index| assign_join(&mut env, index));
+    (1..=2).for_each(|index| assign_read(&mut env, index));
     env.steal(2, 1);
     env.expect(&["fetch 0/1 from 1", "> gives 2#1"]);
 }
 
 #[test]
-fn parts_count_as_fetched_even_if_their_join_has_gone() {
+fn parts_count_as_fetched_even_if_their_read_has_gone() {
     let mut env = worker(1, 0);
-    assign_join(&mut env, 1);
+    assign_read(&mut env, 1);
     env.cancel(1, 1);
     deliver(&mut env, 1);
     env.take_effects();
