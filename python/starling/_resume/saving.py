@@ -37,7 +37,7 @@ _CREDIT_SHARE: Final = 0.03
 _RECORD_SECONDS: Final = 20e-6
 _BYTES_PER_SECOND: Final = 200e6
 _DRAW_CREDIT_SECONDS: Final = 0.25
-"""The part of the credit that is reserved for random results with several dependents. A process has it from its start."""
+"""The part of the credit, present from the start, that is reserved for random results with several dependents."""
 _CREDIT_SECONDS_MAX: Final = 30.0
 _PARTIAL_BYTES_MAX: Final = 1024 * 1024
 """An intermediate result of up to this size may be the reduction of many others, and so may use the credit."""

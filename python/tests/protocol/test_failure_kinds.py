@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import asyncio
 import socket
 from pathlib import Path
 
@@ -91,6 +92,10 @@ def code_of(function, *args, **options) -> str:
     return caught.value.code
 
 
+async def start_worker(address: str, **options) -> None:
+    await starling.Worker(address, host="127.0.0.1", **options)
+
+
 def test_a_failure_to_join_has_a_code(tmp_path, monkeypatch) -> None:
     monkeypatch.delenv("STARLING_SECRET", raising=False)
     (other := tmp_path / "secret").write_text("x" * 64)
@@ -100,7 +105,7 @@ def test_a_failure_to_join_has_a_code(tmp_path, monkeypatch) -> None:
         nowhere, port = f"127.0.0.1:{closed.getsockname()[1]}", int(cluster.scheduler_address.rpartition(":")[2])
         assert code_of(starling.Client, nowhere, secret_file=other) == "nobody_listens"
         assert code_of(starling.Client, cluster.scheduler_address, secret_file=other) == "refused"
-        assert code_of(starling.LocalCluster, n_workers=1, scheduler_port=port) == "port_in_use"
+        assert code_of(asyncio.run, start_worker(cluster.scheduler_address, port=port)) == "port_in_use"
         monkeypatch.setenv("HOME", str(tmp_path))
         monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
         assert code_of(starling.Client, nowhere) == "no_secret"
