@@ -70,6 +70,9 @@ class UnnamedGroups(SortGroups):
 @PortableFunction
 def _sort_groups(groups: Any, dtypes: list[Dtype]) -> Any:
     index = groups.index
+    if isinstance(index, pd.CategoricalIndex):
+        # `sort_index` leaves a missing key first if the others are in order.
+        return groups.take(np.lexsort((index.codes, index.codes < 0)))
     if index.nlevels == 1:
         return groups.set_axis(_restore_width(index, dtypes[0])).sort_index()
     # `sort_index` would put NaT first.

@@ -146,3 +146,11 @@ def test_a_check_that_reads_a_source_again_needs_only_its_own_fields(tmp_path):
     rows = rows.assign(step=np.sinh(rows.n), year=rows.t.dt.year)
     # The years of NaT end in a decline, and not in an error about the other categories.
     check(rows[rows.same != "y"], "declined")
+
+
+def test_tasks_put_the_missing_category_last_although_the_others_are_in_order():
+    data = pd.DataFrame({"key": pd.Categorical([None, "a", "b"]), "x": [0.5, 1.5, 2.5]})
+    rows = dd.from_pandas(data, npartitions=1)
+    with dask.config.set({"starling.native": "off"}):
+        medians = rows.groupby("key", dropna=False, observed=True).agg({"x": "median"}).compute()
+    assert medians.x.tolist() == [1.5, 2.5, 0.5]
