@@ -72,6 +72,8 @@ def test_labels_that_depend_on_the_optimizer_are_translated_once(folder, monkeyp
     monkeypatch.setattr(Translator, "_apply_rule", lambda self, it: translated.append(self) or apply_rule(self, it))
     rows = dd.read_parquet(folder)
     rows.groupby("id").x.sum(split_out=True).reset_index().nlargest(3, "x").compute()
+    sums = rows.groupby("id").x.sum(split_out=1).reset_index()
+    sums[sums.x > 3].compute()
     assert {translator.is_optimized for translator in translated} == {True}
 
 

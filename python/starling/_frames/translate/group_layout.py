@@ -84,7 +84,10 @@ def uncertain_shuffles(expr: Expr) -> list[Expr]:
 
 def has_labels_of_partitions(expr: Expr) -> bool:
     """True if the labels of an unoptimized frame come from a `merge` or from a `reset_index` of groups, and count the
-    rows of several partitions. Dask's optimizer may fuse files, and so choose fewer. This needs no translation."""
+    rows of several partitions. Dask's optimizer may fuse files, and so choose fewer. It may also move a filter before a
+    `reset_index`. This needs no translation."""
+    if _filters_new_labels(expr):
+        return True
     if operation_of(merge := _origin_of_labels(expr)) == "Merge":
         return not merge.right_index and max(map(partition_bound, (merge.left, merge.right))) > 1
     if (groups := _numbered_groups(expr)) is None:
@@ -95,7 +98,7 @@ def has_labels_of_partitions(expr: Expr) -> bool:
 
 def likely_tree_reduction(expr: Expr) -> Expr | None:
     """The grouping that gives a frame its labels, if it needs no shuffle once Dask has fused the Parquet files."""
-    groups = _numbered_groups(expr)
+    groups = None if _filters_new_labels(expr) else _numbered_groups(expr)
     if groups is None or options_of(groups).get("split_out", 1) is not None or any(map(is_expr, groups.by)):
         return None
     reads = [item.npartitions for item in walk([groups]) if operation_of(item) == "ReadParquetFSSpec"]
@@ -117,6 +120,13 @@ def _numbered_groups(expr: Expr) -> Expr | None:
     expr = _origin_of_labels(expr)
     groups = _origin_of_labels(expr.frame) if operation_of(expr) == "ResetIndex" else None
     return groups if isinstance(groups, GroupByBase) and not options_of(groups).get("sort") else None
+
+
+def _filters_new_labels(expr: Expr) -> bool:
+    origin = _origin_of_labels(expr)
+    while expr is not origin and operation_of(expr) != "Filter":
+        expr = expr.frame
+    return expr is not origin and operation_of(origin) == "ResetIndex"
 
 
 def _origin_of_labels(expr: Expr) -> Expr:
