@@ -87,10 +87,23 @@ def difference_from_pandas(actual: Any, expected: Any, has_column_order: bool, h
     if has_late_blanks and all(isinstance(it, CONTAINERS) and not len(it) for it in (actual, expected)):
         # Dask's tasks raise. If no row can pass a filter, the engine reads none, and has the dtypes of the sample.
         return None if _names(actual) == _names(expected) else f"{_names(actual)} instead of {_names(expected)}"
+    if all(isinstance(it, (pd.DataFrame, pd.Series)) and not len(it) for it in (actual, expected)):
+        # Without rows, Dask's shuffled groups have keys of `int64`, however narrow the column was.
+        actual, expected = _with_wide_integers(actual), _with_wide_integers(expected)
     if has_late_blanks:
         # Integers stay integers if a filter drops the rows with blanks before the engine looks at them.
         actual, expected = _with_floats(actual, "int64"), _with_floats(expected, "int64")
     return difference_in_any_order(actual, expected)
+
+
+def _with_wide_integers(empty: Any) -> Any:
+    def widen(data: Any) -> Any:
+        return data.astype("int64") if str(data.dtype) in ("int8", "int16", "int32") else data
+
+    if empty.ndim == 2 and not empty.columns.is_unique:
+        return empty
+    wide = widen(empty) if empty.ndim == 1 else empty.astype({name: widen(it).dtype for name, it in empty.items()})
+    return wide.set_axis(widen(wide.index)) if wide.index.nlevels == 1 else wide
 
 
 def _infer_labels(labels: pd.Index) -> pd.Index:
