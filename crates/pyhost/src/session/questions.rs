@@ -27,148 +27,57 @@ use crate::value::PyValue;
 #[serde(tag = "ask", rename_all = "snake_case")]
 pub(super) enum JsonRequest {
     Workers,
-    WaitForWorkers {
-        count: usize,
-    },
-    WhoHas {
-        tasks: Vec<u64>,
-    },
-    Nbytes {
-        tasks: Vec<u64>,
-    },
-    Processing {
-        tasks: Vec<u64>,
-    },
+    WaitForWorkers { count: usize },
+    WhoHas { tasks: Vec<u64> },
+    Nbytes { tasks: Vec<u64> },
+    Processing { tasks: Vec<u64> },
     Scheduler,
-    GetMetadata {
-        path: Vec<String>,
-    },
-    SetMetadata {
-        path: Vec<String>,
-        value: Value,
-    },
-    Retry {
-        tasks: Vec<u64>,
-    },
-    FireAndForget {
-        tasks: Vec<u64>,
-    },
+    GetMetadata { path: Vec<String> },
+    SetMetadata { path: Vec<String>, value: Value },
+    Retry { tasks: Vec<u64> },
+    FireAndForget { tasks: Vec<u64> },
     Restart,
     StartProcesses,
     RetireProcesses,
-    UnregisterPlugin {
-        name: String,
-    },
-    Topic {
-        request: TopicRequest,
-    },
-    WorkerLogs {
-        workers: Vec<String>,
-    },
+    UnregisterPlugin { name: String },
+    Topic { request: TopicRequest },
+    WorkerLogs { workers: Vec<String> },
     SchedulerLog,
     Exchanges,
-    TaskStream {
-        since: Option<u64>,
-    },
-    RetireWorkers {
-        workers: Vec<String>,
-    },
-    Replicate {
-        tasks: Vec<u64>,
-        copies: Option<u32>,
-    },
+    TaskStream { since: Option<u64> },
+    RetireWorkers { workers: Vec<String> },
+    Replicate { tasks: Vec<u64>, copies: Option<u32> },
     Rebalance,
-    SetWeight {
-        weight: u32,
-    },
-    Scale {
-        request: ScaleRequest,
-    },
-    Demand {
-        target_ms: u64,
-    },
-    StartWorker {
-        name: String,
-    },
+    SetWeight { weight: u32 },
+    Scale { request: ScaleRequest },
+    Demand { target_ms: u64 },
+    StartWorker { name: String },
     Dashboard,
-    Publish {
-        name: String,
-        tasks: Vec<u64>,
-    },
-    DataSet {
-        name: String,
-        tasks: Vec<u64>,
-    },
+    Publish { name: String, tasks: Vec<u64> },
+    DataSet { name: String, tasks: Vec<u64> },
     DataSets,
-    QueryPartitions {
-        query: u64,
-        layout: PartitionLayout,
-        tasks: Vec<u64>,
-    },
-    Unpublish {
-        name: String,
-    },
-    Share {
-        request: ShareRequest,
-    },
-    ReplaceVariable {
-        name: String,
-        value: Option<String>,
-    },
-    BeginReport {
-        path: PathBuf,
-    },
-    EndReport {
-        token: u64,
-    },
-    Acquire {
-        name: String,
-        wait: Option<f64>,
-        leases: Option<u32>,
-        lease_ms: Option<u64>,
-    },
-    Release {
-        token: u64,
-    },
-    Holders {
-        name: String,
-        leases: Option<u32>,
-    },
-    Shared {
-        request: SharedRequest,
-    },
-    Stalls {
-        tasks: Vec<u64>,
-    },
+    QueryPartitions { query: u64, layout: PartitionLayout, tasks: Vec<u64> },
+    Unpublish { name: String },
+    Share { request: ShareRequest },
+    ReplaceVariable { name: String, value: Option<String> },
+    BeginReport { path: PathBuf },
+    EndReport { token: u64 },
+    Acquire { name: String, wait: Option<f64>, leases: Option<u32>, lease_ms: Option<u64> },
+    Release { token: u64 },
+    Holders { name: String, leases: Option<u32> },
+    Shared { request: SharedRequest },
+    Stalls { tasks: Vec<u64> },
     IsIdle,
-    /// Only the package of `03682169` asks this.
     HasInputSets,
     CountsSteps,
-    WaitUntilIdle {
-        timeout_ms: u64,
-    },
+    WaitUntilIdle { timeout_ms: u64 },
     ShutDownCluster,
     Services,
-    Metrics {
-        workers: Option<Vec<String>>,
-    },
-    Inspect {
-        workers: Vec<String>,
-        query: Value,
-    },
-    RestartWorkers {
-        workers: Vec<String>,
-        timeout: Option<f64>,
-    },
-    Dependencies {
-        tasks: Vec<u64>,
-    },
-    Recreate {
-        task: u64,
-        of_cause: bool,
-        collector: u64,
-        call: Vec<u8>,
-    },
+    Metrics { workers: Option<Vec<String>> },
+    Inspect { workers: Vec<String>, query: Value },
+    RestartWorkers { workers: Vec<String>, timeout: Option<f64> },
+    Dependencies { tasks: Vec<u64> },
+    Recreate { task: u64, of_cause: bool, collector: u64, call: Vec<u8> },
 }
 
 impl Session {
@@ -207,6 +116,7 @@ impl Session {
                 Ok(json!(crate::stalls::find(&cluster, tasks.collect()).await.map_err(to_message)?))
             }
             JsonRequest::IsIdle => Ok(crate::stalls::is_idle(&cluster).await.map_err(to_message)?.into()),
+            // Only the package of 03682169 asks this.
             JsonRequest::HasInputSets => Ok(true.into()),
             JsonRequest::CountsSteps => Ok(counts_steps(&cluster).await.into()),
             JsonRequest::Services => Ok(metrics::services(&cluster).await),

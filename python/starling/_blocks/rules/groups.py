@@ -142,7 +142,7 @@ def _takes_narrow_counts(agg: Any) -> bool:
 
 
 def _keep_narrow(counts: Any) -> Any:
-    """`force` copies a partial result that others may read."""
+    """The counts in their small dtype. Any other lazy block is copied, since other tasks may read its array."""
     is_widened = type(counts) is Lazy and counts.operation is Operation.CAST
     return narrow_of(counts) if is_widened else force(counts)
 
