@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import logging
 import warnings
 from collections import Counter
 from collections.abc import Callable, Mapping
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 import dask
@@ -29,25 +27,26 @@ from starling._frames.explain.explanation import describe
 from starling._frames.explain.summary import summarize
 from starling._frames.expressions import Expr, in_one_partition, is_expr, operation_of, walk, without_gathering
 from starling._frames.plan.costs import CostModel
-from starling._frames.plan.planner import Plan, PlanRequest, are_independent_writes, make_optimistic_plan, make_plan
+from starling._frames.plan.nodes import Plan, PlanRequest
+from starling._frames.plan.outcomes import Done, TasksReason, UseTasks
 from starling._frames.run.compare import difference, difference_of_partitions, tolerance_for
 from starling._frames.run.deferred import defer_plan, placeholders_of
+from starling._frames.run.execution import run_once
 from starling._frames.run.finishing import Remainder
 from starling._frames.run.handover import is_in_client, local_result
-from starling._frames.run.loop import run_plan
-from starling._frames.run.outcomes import Done, UseTasks
+from starling._frames.run.loop import Outcome, final_plan, logger, run_loop
+from starling._frames.run.separate_writes import plan_separate_writes
 from starling._frames.settings import engine_status
 from starling._frames.tasks.file_inspection import FileInspector
-from starling._frames.write.writing import PartlyWritten, ReadError
+from starling._frames.write.writing import ReadError
 from starling._graph.deferred_tasks import can_defer
 from starling._protocol.failure_kinds import FailureKind, classify
 from starling._settings.native import Mode, Settings, read_settings
-from starling.errors import ClusterLost, FutureCancelledError, NativeError, NativeWarning
+from starling.errors import NativeError, NativeWarning
 
 if TYPE_CHECKING:
     from starling.client import Client
 
-logger: Final = logging.getLogger("starling.native")
 outcomes: Final[Counter[str]] = Counter()
 """Counts computations by outcome: `native` (at least in part), `declined`, or `failed` (and fell back to tasks)."""
 
@@ -66,18 +65,22 @@ def compute(
 ) -> list[Any]:
     """Computes the root expressions. `compute_with_tasks` is the fallback, which runs them as ordinary Dask tasks."""
     settings = read_settings()
-    if _are_separate_writes(client, roots, settings, options):
-        return [result for root in roots for result in compute(client, [root], options, compute_with_tasks)]
+    if _is_unavailable(client, roots):
+        return compute_with_tasks(roots)
     written_frames = [expr.frame for expr in walk(roots) if operation_of(expr) == "ToParquet"]
     if settings.mode is Mode.COMPARE and written_frames:
         rewrite(client, list(map(new_collection, written_frames)), options, is_persisted=True)
-    remainder = _run(client, _result_request(roots, settings), settings, options)
-    if remainder is None:
-        return compute_with_tasks(roots)
-    assert isinstance(remainder, Remainder)
-    results = remainder.compute(client, options)
-    if settings.mode is Mode.COMPARE and not written_frames:
-        _compare(difference, results, compute_with_tasks(roots), roots)
+    costs, is_optimistic = CostModel(settings.nbytes_min), settings.mode is Mode.ON
+    request = PlanRequest(roots, costs, is_result=True, is_optimistic=is_optimistic, inspector=FileInspector(client))
+    results = []
+    for plan in _split_writes(request, options):
+        remainder = _run(client, plan, settings, options)
+        if isinstance(remainder, Remainder):
+            results += remainder.compute(client, options)
+            if settings.mode is Mode.COMPARE and not written_frames:
+                _compare(difference, results, compute_with_tasks(roots), roots)
+        else:
+            results += compute_with_tasks(plan.written_roots)
     return results
 
 
@@ -90,31 +93,47 @@ def rewrite(client: Client, collections: list[Any], options: Mapping[str, Any], 
     is_default, is_deferred = settings.mode is Mode.ON, settings.mode is not Mode.COMPARE and can_defer(client)
     if is_default and not is_deferred and not (is_persisted and task_context.current_slot()):
         return collections
-    if is_deferred and _are_separate_writes(client, roots, settings, options):
-        return [each for item in collections for each in rewrite(client, [item], options, is_persisted)]
-    is_write = is_deferred and [operation_of(root) for root in roots] == ["ToParquet"]
+    if _is_unavailable(client, roots):
+        return collections
     if not is_persisted:
         roots = list(map(in_one_partition, roots))
-    request = PlanRequest(roots, CostModel(settings.nbytes_min), is_write, is_persisted, may_wait=not is_default)
-    with event_loop.blocking():
-        remainder = _run(client, request, settings, options, is_deferred)
-    if remainder is None:
-        return collections
-    if settings.mode is Mode.COMPARE:
-        _compare_partitions(client, remainder, roots)
-    return list(map(new_collection, remainder if is_persisted else without_gathering(remainder)))
+    request = PlanRequest(
+        roots,
+        CostModel(settings.nbytes_min),
+        is_result=is_deferred and [operation_of(root) for root in roots] == ["ToParquet"],
+        is_persisted=is_persisted,
+        may_wait=not is_default,
+        is_optimistic=is_default and not is_deferred,
+        # A call that returns futures must not wait for workers.
+        inspector=FileInspector(None if is_deferred else client),
+    )
+    results: list[Any] = []
+    for plan in _split_writes(request, options) if is_deferred else [Plan.empty(request)]:
+        with event_loop.blocking():
+            remainder = _run(client, plan, settings, options, is_deferred)
+        if remainder is None:
+            results += collections[len(results) :][: len(plan.roots)]
+            continue
+        if settings.mode is Mode.COMPARE:
+            _compare_partitions(client, remainder, roots)
+        results += map(new_collection, remainder if is_persisted else without_gathering(remainder))
+    return results
 
 
-def _are_separate_writes(client: Client, roots: list[Expr], settings: Settings, options: Mapping[str, Any]) -> bool:
-    """True for several calls of `to_parquet` that the engine can run one by one."""
-    if len(roots) < 2 or any(operation_of(root) != "ToParquet" for root in roots):
-        return False
-    if engine_status() or client._session.no_sql_reason or _find_obstacle(options):
-        return False
+def _is_unavailable(client: Client, roots: list[Expr]) -> bool:
+    if reason := engine_status() or client._session.no_sql_reason:
+        report_unavailable(roots, reason)
+    return bool(reason)
+
+
+def _split_writes(request: PlanRequest, options: Mapping[str, Any]) -> list[Plan]:
+    """The plans of several calls of `to_parquet` that the engine can run one by one, or else one empty plan."""
+    are_writes = len(request.roots) > 1 and all(operation_of(root) == "ToParquet" for root in request.roots)
     # The ordinary path reports errors.
     with contextlib.suppress(Exception):
-        return are_independent_writes(_result_request([root], settings) for root in roots)
-    return False
+        if are_writes and not _find_obstacle(options) and (plans := plan_separate_writes(request)):
+            return plans
+    return [Plan.empty(request)]
 
 
 def _compare_partitions(client: Client, native: list[Expr], roots: list[Expr]) -> None:
@@ -135,9 +154,9 @@ def explain(collections: list[Any], client: Client | None) -> str:
         raise TypeError("explain takes frames, series and scalars of dask.dataframe, or else arrays and xarray objects")
     try:
         with contextlib.nullcontext() if client else self_checks.assuming_wrappers():
-            request = _result_request([item.expr for item in collections], read_settings())
+            roots, costs = [item.expr for item in collections], CostModel(read_settings().nbytes_min)
             inspector = FileInspector(None if client is None or client.asynchronous else client)
-            return describe(make_plan(replace(request, inspector=inspector)))
+            return describe(final_plan(PlanRequest(roots, costs, is_result=True, inspector=inspector)))
     except InternalsChanged as change:
         return f"Python: everything\n  reason: {change}"
 
@@ -168,63 +187,45 @@ def _would_benefit_from_engine(roots: list[Expr], settings: Settings) -> bool:
     return True
 
 
-def _result_request(roots: list[Expr], settings: Settings) -> PlanRequest:
-    return PlanRequest(roots, CostModel(settings.nbytes_min), is_result=True)
-
-
 def _run(
-    client: Client, request: PlanRequest, settings: Settings, options: Mapping[str, Any], is_deferred: bool = False
+    client: Client, first: Plan, settings: Settings, options: Mapping[str, Any], is_deferred: bool = False
 ) -> list[Expr] | None:
     """Runs or defers the native fragments. Returns the remaining expressions, or None if tasks must run everything."""
-    if reason := engine_status() or client._session.no_sql_reason:
-        report_unavailable(request.roots, reason)
-        return None
-    plan = None
-    try:
-        # A call that returns futures must not wait for workers.
-        planner = make_optimistic_plan if settings.mode is Mode.ON and not is_deferred else make_plan
-        plan = planner(replace(request, inspector=FileInspector(None if is_deferred else client)))
-        uses_engine = bool(plan.fragments or plan.write)
-        obstacle = _find_obstacle(options) if uses_engine else None
-        outcome = remainder = None
-        if uses_engine and not obstacle:
-            outcome = Done(_defer(client, plan, settings)) if is_deferred else run_plan(client, plan)
-            roots = outcome.roots if isinstance(outcome, Done) else plan.roots
-            remainder = _check_remainder(roots, request, is_deferred)
-        elif settings.mode is Mode.REQUIRE and not obstacle:
-            obstacle = describe(plan)
-    except (ClusterLost, FutureCancelledError):
-        raise
-    except Exception as error:
-        _handle_failure(client, request.roots, plan, settings, error)
-        return None
-    if isinstance(outcome, UseTasks):
-        _record(client, "declined", plan.roots, plan, outcome.reason and f"tasks took over: {outcome.reason.value}")
-    else:
-        _record(client, "native" if outcome else "declined", plan.roots, plan, obstacle if uses_engine else None)
-    if obstacle and settings.mode is Mode.REQUIRE:
-        if uses_engine or not plan.translator.lacks_layout:
+
+    def execute(plan: Plan) -> Outcome:
+        if obstacle := _find_obstacle(options):
+            return UseTasks(plan, TasksReason.OPTIONS, obstacle)
+        outcome = Done(plan, _defer(client, plan, settings)) if is_deferred else run_once(client, plan)
+        if isinstance(outcome, Done):
+            return Done(plan, _check_remainder(outcome.roots, plan.request, is_deferred))
+        return outcome
+
+    outcome = run_loop(first, execute)
+    _report(client, outcome, settings)
+    return outcome.roots if isinstance(outcome, Done) else None
+
+
+def _report(client: Client, outcome: Done | UseTasks, settings: Settings) -> None:
+    """Counts the outcome, shows it on the dashboard, and warns. Raises if the mode does not let tasks take over."""
+    plan = outcome.plan
+    _, reason, detail, error = outcome if isinstance(outcome, UseTasks) else (None, None, None, None)
+    outcomes["failed" if error else "declined" if reason else "native"] += 1
+    # Without tables, the computation was too small or too simple to be translated.
+    if error or plan.translator.tables:
+        summaries.publish_computation(client._session, *summarize(plan, detail))
+    if error:
+        return _report_failure(plan, error, settings)
+    if settings.mode is Mode.REQUIRE and reason in (TasksReason.DECLINED, TasksReason.OPTIONS):
+        obstacle = detail or describe(plan)
+        if detail or not plan.translator.lacks_layout:
             raise NativeError(f"starling.native is require, but nothing runs on the engine:\n{obstacle}")
         # Released programs rely on `require` accepting these computations.
         message = f"starling.native is require, but only Python's tasks give this order:\n{obstacle}"
         warnings.warn(message, NativeWarning, stacklevel=1)
-    fallback.warn_changed(request.upstream_changes)
-    return remainder
+    fallback.warn_changed(plan.request.upstream_changes)
 
 
-def _record(client: Client, outcome: str, roots: list[Expr], plan: Plan | None, obstacle: str | None) -> None:
-    """Records the outcome of a computation for which the engine is available. The dashboard shows it, unless the
-    computation was too small or too simple to be translated."""
-    outcomes[outcome] += 1
-    if plan is None or plan.translator.tables:
-        summaries.publish_computation(client._session, *summarize(roots, plan, obstacle))
-
-
-def _handle_failure(client: Client, roots: list[Expr], plan: Plan | None, settings: Settings, error: Exception) -> None:
-    """Reports an error of the engine. Raises unless tasks may take over."""
-    if isinstance(error, PartlyWritten):
-        raise error
-    _record(client, "failed", roots, plan, f"the engine failed: {type(error).__name__}")
+def _report_failure(plan: Plan, error: Exception, settings: Settings) -> None:
     if isinstance(error, ReadError):
         raise error.error from None
     if settings.mode is Mode.REQUIRE:
@@ -233,19 +234,20 @@ def _handle_failure(client: Client, roots: list[Expr], plan: Plan | None, settin
     if isinstance(error, InternalsChanged):
         fallback.warn_changed([str(error)])
     # Dask's own `meta` is often wrong. A program notices that only if its functions run again.
-    elif not (classify(error).kind is FailureKind.META_MISMATCH and plan and plan.is_repeatable()):
+    elif not (classify(error).kind is FailureKind.META_MISMATCH and plan.is_repeatable()):
         fallback.warn_failed(error)
 
 
 def _defer(client: Client, plan: Plan, settings: Settings) -> list[Expr]:
     """The computation counts as native from now on, unless the engine fails later."""
 
-    def on_failure(error: Exception) -> None:
+    def on_failure(outcome: UseTasks) -> None:
         if (count := outcomes.pop("native", 0)) > 1:
             outcomes["native"] += count - 1
+        error = outcome.error
         # Dask's own task raises a `ReadError`'s exception again, and can be retried.
         with contextlib.suppress(type(error.error)) if isinstance(error, ReadError) else contextlib.nullcontext():
-            _handle_failure(client, plan.roots, plan, settings, error)
+            _report(client, outcome._replace(plan=plan), settings)
 
     remainder = defer_plan(client, plan, on_failure, is_optional=settings.mode is Mode.ON)
     if not plan.is_repeatable():

@@ -52,11 +52,11 @@ class Engine:
     def __init__(self):
         self.start, self.error, self.finished_plans = threading.Event(), None, 0
 
-    def run_plan(self, client, plan, run_plan=deferred.run_plan):
+    def run_once(self, client, plan, run_once=deferred.run_once):
         assert client._session.wait_for(self.start, TIMEOUT_SECONDS)
         if self.error:
             raise self.error
-        results = run_plan(client, plan)
+        results = run_once(client, plan)
         self.finished_plans += 1
         return results
 
@@ -64,7 +64,7 @@ class Engine:
 @pytest.fixture
 def engine(monkeypatch):
     engine = Engine()
-    monkeypatch.setattr(deferred, "run_plan", engine.run_plan)
+    monkeypatch.setattr(deferred, "run_once", engine.run_once)
     return engine
 
 

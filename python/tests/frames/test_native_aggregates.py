@@ -11,8 +11,8 @@ import starling
 from starling._frames.checks import pandas_quirks
 from starling._frames.compute import outcomes
 from starling._frames.explain import fallback
+from starling._frames.plan.outcomes import TasksReason, UseTasks
 from starling._frames.run import deferred, execution
-from starling._frames.run.outcomes import UseTasks
 
 pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 
@@ -95,7 +95,7 @@ def test_a_sort_that_ignores_the_index_drops_its_name(rows):
 
 def test_tasks_take_over_the_reduction_of_a_frame_with_mixed_labels(client, rows, monkeypatch):
     outcomes.clear()
-    monkeypatch.setattr(deferred, "run_plan", lambda *_: UseTasks(None))
+    monkeypatch.setattr(deferred, "run_once", lambda _, plan: UseTasks(plan, TasksReason.FINDING))
     means = rows[["n", "x"]].rename(columns={"n": 0}).mean()
     with dask.config.set({"starling.native": "on"}):
         found = client.compute(means).result(), *dask.compute(*means.persist().to_delayed(False))

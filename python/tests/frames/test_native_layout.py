@@ -16,7 +16,7 @@ from pandas.testing import assert_frame_equal
 import starling
 from starling._frames.checks import pandas_quirks, self_checks
 from starling._frames.compute import outcomes
-from starling._frames.plan import planner
+from starling._frames.plan import nodes as plan_nodes
 from starling._frames.translate import group_layout, hash_check
 from starling._sql import arrow_exchange
 
@@ -279,7 +279,7 @@ def test_a_query_starts_before_the_optimizer_has_chosen_the_partitions_of_its_gr
     lazy = tables["sales"].groupby(keys).cost.sum().reset_index()
     assert_same_for_both(lazy, lambda it: it.compute())
     events = []
-    record(planner, "optimize_logical")
+    record(plan_nodes, "optimize_logical")
     record(arrow_exchange, "start_query")
     with mode("on"):
         assert_same_for_both(lazy, lambda it: it.compute())

@@ -16,7 +16,7 @@ from pandas.testing import assert_series_equal
 import starling
 from starling._frames.compute import outcomes
 from starling._frames.explain import fallback
-from starling._frames.plan import planner
+from starling._frames.plan import nodes as plan_nodes
 from starling._frames.translate.translator import Translator
 
 pytestmark = pytest.mark.full_program
@@ -61,7 +61,7 @@ def test_a_persisted_frame_is_grouped_without_the_optimizer(folder, monkeypatch)
     persisted = dd.read_parquet(folder).persist()
     starling.wait(persisted)
     outcomes.clear()
-    monkeypatch.setattr(planner, "optimize_logical", None)
+    monkeypatch.setattr(plan_nodes, "optimize_logical", None)
     assert_series_equal(totals(persisted[persisted.id > 3]).compute(), totals(ROWS[ROWS.id > 3]))
     assert persisted.x.sum().compute() == ROWS.x.sum()
     assert outcomes == {"native": 1, "declined": 1}

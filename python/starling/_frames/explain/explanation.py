@@ -8,7 +8,8 @@ from collections.abc import Iterable
 from starling._frames.decline import Reason
 from starling._frames.explain.advice import advice_for
 from starling._frames.expressions import Expr, operation_of, walk
-from starling._frames.plan.planner import Plan, make_plan
+from starling._frames.plan.nodes import Plan
+from starling._frames.run.loop import final_plan
 from starling._frames.translate.sql import Statement
 from starling._frames.translate.step_names import step_name
 from starling._frames.translate.translator import FileTable, PythonTable
@@ -19,9 +20,8 @@ from starling._frames.write.join_writing import JoinWritePlan
 def describe(plan: Plan) -> str:
     """Lists the operations from the result down to the sources, with where each runs."""
     by_reason: dict[Reason, list[Expr]] = {}
-    for expr in walk(plan.roots, plan.fragments):
-        if expr._name in plan.reasons:
-            by_reason.setdefault(plan.reasons[expr._name], []).append(expr)
+    for expr, reason in plan.task_nodes:
+        by_reason.setdefault(reason, []).append(expr)
     lines = []
     for reason, exprs in reversed(by_reason.items()):
         lines += [f"Python: {_operations(exprs)}", *_reason_lines("reason:", reason, exprs)]
@@ -45,7 +45,7 @@ def describe(plan: Plan) -> str:
         lines += map(_create_table, shared)
         lines.append(textwrap.indent(f"{last.sql.rstrip()};", "    "))
     fields, request = plan.python_sources(set())
-    return printable("\n".join([*lines, describe(make_plan(request))] if fields else lines))
+    return printable("\n".join([*lines, describe(final_plan(request))] if fields else lines))
 
 
 def _create_table(statement: Statement) -> str:

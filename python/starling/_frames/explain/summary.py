@@ -7,7 +7,7 @@ from typing import NamedTuple
 from starling._frames.decline import Code, Reason
 from starling._frames.explain.explanation import explain_reason, printable
 from starling._frames.expressions import Expr, walk
-from starling._frames.plan.planner import Plan
+from starling._frames.plan.nodes import Plan, TaskNode
 from starling._frames.translate.step_names import step_name
 
 
@@ -20,23 +20,22 @@ class Summary(NamedTuple):
     """The first step in Python with its reason, such as `.dt.to_period: the engine lacks this step`."""
 
 
-def summarize(roots: list[Expr], plan: Plan | None, obstacle: str | None = None) -> Summary:
-    """With an `obstacle` or without a plan, nothing runs on the engine. This takes one pass over the expressions.
+def summarize(plan: Plan, obstacle: str | None = None) -> Summary:
+    """With an `obstacle`, nothing runs on the engine. This takes one pass over the expressions.
 
     A step that feeds the engine from Python counts as Python's, even if some of its own inputs are native.
     """
-    roots = plan.roots if plan else roots
-    names = {expr._name: name for expr in walk(roots) if (name := step_name(expr))}
+    names = {expr._name: name for expr in walk(plan.roots) if (name := step_name(expr))}
     # Dask's optimizer often ends a plan with a selection of columns.
     name = max(reversed(names.values()), key=lambda name: name != "[columns]", default="data frame")
-    if plan is None or obstacle:
-        return Summary(printable(name), len(names), 0, obstacle and printable(obstacle))
+    if obstacle:
+        return Summary(printable(name), len(names), 0, printable(obstacle))
     tables = {table.expr._name: table for table in plan.python_tables.values()}
-    native_roots = roots if plan.write else [fragment.expr for fragment in plan.fragments.values()]
+    native_roots = [node.expr for node in plan.nodes.values() if not isinstance(node, TaskNode)]
     native = {expr._name for expr in walk(native_roots, tables)} - tables.keys()
     native -= {step.expr._name for step in plan.python_steps}
     causes = [(table.reason, list(walk([table.expr]))) for table in tables.values()]
-    causes += [(plan.reasons[it._name], [it]) for it in walk(roots, plan.fragments) if it._name in plan.reasons]
+    causes += [(node.reason, [node.expr]) for node in plan.task_nodes]
     # A step has no heavy work because a later one stays in Python, unless no step has another reason.
     cause = min(causes, key=lambda cause: cause[0].code is Code.NO_HEAVY_WORK, default=None)
     reason = cause and printable(_describe_cause(*cause))

@@ -20,13 +20,14 @@ from starling._core.task import Task
 from starling._dask_compat.expressions import ExprSequence
 from starling._dask_compat.graphs import Alias
 from starling._frames.expressions import Expr, in_one_partition, walk
-from starling._frames.plan.planner import Plan
+from starling._frames.plan.nodes import Plan
+from starling._frames.plan.outcomes import Done, UseTasks
+from starling._frames.run.execution import run_once
 from starling._frames.run.handover import FragmentResult, ResultTables
-from starling._frames.run.loop import run_plan
-from starling._frames.run.outcomes import Done
+from starling._frames.run.loop import run_loop
 from starling._frames.translate.rules.persisted import persisted_futures
 from starling._graph.deferred_tasks import defer
-from starling.errors import ClusterLost, FutureCancelledError, StarlingError
+from starling.errors import FutureCancelledError, StarlingError
 from starling.future import Future
 
 if TYPE_CHECKING:
@@ -50,8 +51,8 @@ def _partitions(futures: list[Future], replaced: Expr) -> ResultTables:
     return ResultTables(futures, replaced, tokenize(futures[0], futures[-1]))
 
 
-def defer_plan(client: Client, plan: Plan, on_failure: Callable[[Exception], None], is_optional: bool) -> list[Expr]:
-    """Returns the roots, with the engine's parts replaced by futures. `on_failure` gets the engine's error, and raises
+def defer_plan(client: Client, plan: Plan, on_failure: Callable[[UseTasks], None], is_optional: bool) -> list[Expr]:
+    """Returns the roots, with the engine's parts replaced by futures. `on_failure` gets a failed outcome, and raises
     unless tasks may take over. With `is_optional`, they also take over if the futures are needed at once."""
     if plan.write:
         (root,) = plan.roots
@@ -106,7 +107,7 @@ class _Run:
         plan: Plan,
         fallback: list[Expr],
         counts: list[int],
-        on_failure: Callable[[Exception], None],
+        on_failure: Callable[[UseTasks], None],
     ) -> None:
         self.plan, self.counts = plan, counts
         self._client, self._fallback, self._on_failure = client, fallback, on_failure
@@ -114,17 +115,15 @@ class _Run:
         self._inputs = [future._task for expr in walk(plan.roots) for future in persisted_futures(expr)]
 
     def submit(self, deferral: Deferral) -> list[Task]:
-        results = self._fallback
-        try:
-            with deferral.interruptible():
-                if isinstance(outcome := run_plan(self._client, self.plan), Done):
-                    pairs = zip(outcome.roots, self.plan.roots, self._fallback, strict=True)
-                    results = [fallback if result is root else result for result, root, fallback in pairs]
-        except (ClusterLost, FutureCancelledError):
-            raise
-        except Exception as error:
+        results, outcome = self._fallback, None
+        with deferral.interruptible():
+            outcome = run_loop(self.plan, functools.partial(run_once, self._client))
+        if isinstance(outcome, Done):
+            pairs = zip(outcome.roots, self.plan.roots, self._fallback, strict=True)
+            results = [fallback if result is root else result for result, root, fallback in pairs]
+        elif outcome and outcome.error:
             self._check_inputs()
-            self._on_failure(error)
+            self._on_failure(outcome)
         if deferral.is_abandoned:
             return []
         self._check_inputs()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import uuid
 from collections import Counter
-from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -13,19 +12,23 @@ from starling._frames import convert
 from starling._frames.checks.self_checks import find_change
 from starling._frames.expressions import Expr, partition_bound
 from starling._frames.plan.fragment import Fragment
-from starling._frames.plan.planner import Plan, PlanRequest
+from starling._frames.plan.nodes import Plan, PlanRequest
+from starling._frames.plan.outcomes import Done, PlanOutdated, Replan, ReplanReason, UseTasks
 from starling._frames.run.finishing import are_built_in
 from starling._frames.run.handover import FromEngine, ResultTables, ToEngine, ToEngineWithDtypes
-from starling._frames.run.outcomes import Done, PlanOutdated, Replan, ReplanReason
+from starling._frames.run.loop import run_loop
+from starling._frames.run.query_failures import find_remedy
 from starling._frames.run.source_checks import SourcePartitions, category_queries, check_categories, check_dtypes
 from starling._frames.run.step_execution import StageRun, stage_runs
+from starling._frames.translate.group_layout import is_tree_reduction_in
 from starling._frames.translate.hash_check import check_hash
 from starling._frames.translate.sql import Statement, names_in
 from starling._frames.translate.translator import FileTable, TaskTable
 from starling._frames.write.broadcast_writing import BroadcastWritePlan, run_broadcast_write
 from starling._frames.write.join_writing import JoinWritePlan, run_join_write
-from starling._frames.write.writing import WritePlan, run_write
+from starling._frames.write.writing import run_write
 from starling._sql.arrow_exchange import Partitions, fetch_or_store_rows, fetch_rows, store_rows
+from starling.errors import ClusterLost, StarlingError
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -34,11 +37,25 @@ _CHECKED_PARTITIONS_MAX: Final = 64
 """To check the dtypes of users' functions, the workers hold all partitions before the query starts."""
 
 
-class PlanRun:
-    """`run_sources` plans and runs the expressions that Python hands to the engine, which may have native parts too."""
+def run_once(client: Client, plan: Plan) -> Done | Replan:
+    """Waits for the engine's part of a plan. Raises the error of a query that no other plan avoids."""
+    run = _PlanRun(client, plan)
+    try:
+        return Done(plan, run.run())
+    except PlanOutdated as outdated:
+        reason = outdated.reason
+    except ClusterLost:
+        raise
+    except StarlingError as error:
+        reason = find_remedy(client, plan, run.names, error)
+    if reason is not ReplanReason.OTHER_CSV_READER:
+        run.keep_reads()
+    return Replan(reason)
 
-    def __init__(self, client: Client, plan: Plan, run_sources: Callable[[PlanRequest], list[Expr]]) -> None:
-        self._client, self._plan, self._run_sources = client, plan, run_sources
+
+class _PlanRun:
+    def __init__(self, client: Client, plan: Plan) -> None:
+        self._client, self._plan = client, plan
         files = {name: item.source for name, item in plan.translator.tables.items() if isinstance(item, FileTable)}
         self._tables: dict[str, Any] = files
         self._readers_left: Counter[str] = Counter()
@@ -46,23 +63,21 @@ class PlanRun:
         """The generated names in the statements of the fragments."""
         self._read_keys: dict[str, tuple[str, ...]] = {}
 
-    def run(self) -> Done | Replan:
-        """Raises `StarlingError` if a query fails."""
-        try:
-            return self._write(self._plan.write) if self._plan.write else self._run_fragments()
-        except PlanOutdated as outdated:
-            return Replan(outdated.reason)
-
-    def _write(self, write: WritePlan | JoinWritePlan) -> Done:
+    def run(self) -> list[Expr]:
+        """See `Done.roots`. Raises `StarlingError` if a query fails."""
+        if not self._plan.is_client_query():
+            self._run_postponed_checks()
+        if (write := self._plan.write) is None:
+            return self._run_fragments()
         if isinstance(write, BroadcastWritePlan):
             run_broadcast_write(self._client, write, self._submit_tables)
         elif isinstance(write, JoinWritePlan):
             run_join_write(self._client, write, self._submit_tables)
         else:
             run_write(self._client, write)
-        return Done([None])
+        return [None]
 
-    def _run_fragments(self) -> Done | Replan:
+    def _run_fragments(self) -> list[Expr]:
         translator, fragments = self._plan.translator, list(self._plan.fragments.values())
         checks = dict(
             check
@@ -75,9 +90,9 @@ class PlanRun:
         }
         if fully_matched:
             self._plan.request.findings.fully_matched |= fully_matched
-            return Replan(ReplanReason.FULLY_MATCHED)
+            raise PlanOutdated(ReplanReason.FULLY_MATCHED)
         pairs = zip(fragments, queries[len(checks) :], strict=True)
-        return Done(self._plan.remainder({it.expr._name: self._deliver(it, statement) for it, statement in pairs}))
+        return self._plan.remainder({it.expr._name: self._deliver(it, statement) for it, statement in pairs})
 
     def _submit_tables(self, names: set[str]) -> dict[str, Any]:
         """Submits the sources among these names, and returns their tables."""
@@ -164,6 +179,13 @@ class PlanRun:
             if not all([check(name, fields[name], self._tables[name], is_strict) for name in fields]):  # noqa: C419
                 raise PlanOutdated(ReplanReason.DTYPES)
 
+    def _run_sources(self, request: PlanRequest) -> list[Expr]:
+        """Python's tables may have native parts too."""
+        outcome = run_loop(Plan.empty(request), partial(run_once, self._client))
+        if isinstance(outcome, UseTasks) and outcome.error:
+            raise outcome.error
+        return outcome.roots if isinstance(outcome, Done) else request.roots
+
     def _arguments(self, statement: Statement) -> tuple[Client, str, dict[str, Any]]:
         """The arguments for running a statement. A table's last reader lets the workers free each partition once it is
         read."""
@@ -182,7 +204,8 @@ class PlanRun:
     def _run_postponed_checks(self) -> None:
         if any(map(find_change, self._plan.postponed_checks)):
             raise PlanOutdated(ReplanReason.SELF_CHECK)
-        if not self._plan.agrees_with_optimizer():
+        groups = self._plan.translator.assumed_tree_reduction
+        if groups is not None and not is_tree_reduction_in(self._plan.request.optimized.roots, groups):
             raise PlanOutdated(ReplanReason.SHUFFLED_GROUPS)
 
     def _deliver(self, fragment: Fragment, statement: Statement) -> Expr:

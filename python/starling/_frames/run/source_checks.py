@@ -14,7 +14,7 @@ import numpy as np
 
 from starling._frames.convert import Field, MetaMismatch, schema_of
 from starling._frames.dtypes import arrow_type, is_provisional, kind_of, same_dtype
-from starling._frames.run.outcomes import PlanOutdated, ReplanReason
+from starling._frames.plan.outcomes import PlanOutdated, ReplanReason
 from starling._frames.run.step_execution import common_dtype
 from starling._frames.tasks import source_tasks, step_tasks
 from starling._frames.translate import failures

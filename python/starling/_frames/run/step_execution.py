@@ -14,7 +14,7 @@ from starling._frames.convert import MetaMismatch, Shape
 from starling._frames.decline import Decline
 from starling._frames.dtypes import NUMBERS, Dtype, Kind, arrow_type, kind_of, same_dtype
 from starling._frames.plan.fragment import Fragment
-from starling._frames.run.outcomes import PlanOutdated, ReplanReason
+from starling._frames.plan.outcomes import PlanOutdated, ReplanReason
 from starling._frames.tasks import step_tasks
 from starling._frames.translate import failures
 from starling._frames.translate.column import cast_to, literal, require_column

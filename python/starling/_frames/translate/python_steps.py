@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from starling._frames.checks.self_checks import probing
 from starling._frames.decline import (
+    Reason,
     UnsupportedColumn,
     require,
     unsupported_dtype,
@@ -96,8 +97,10 @@ class Intermediate(UnsupportedColumn):
 
 @dataclass
 class Findings:
-    """What the runs of a computation have shown. It keeps them when it is planned again."""
+    """What the plans and runs of a computation have shown. It keeps them when it is planned again."""
 
+    declined_write: Reason | None = None
+    """Why the engine does not run the computation's `to_parquet`."""
     fully_matched: set[str] = field(default_factory=set)
     """The ids of the join sides that have no unmatched rows, and of the times that have NaT."""
     dtypes: dict[tuple[str, int], Dtype] = field(default_factory=dict)

@@ -233,6 +233,9 @@ class Translator:
                 independent.add(expr._name)
         self._translations = {key: done for key, done in self._translations.items() if key in independent}
 
+    def has_python_inputs(self) -> bool:
+        return bool(self._python_inputs)
+
     def has_fallen_back(self, fallback_input: str) -> bool:
         return fallback_input in self._python_inputs
 

@@ -1,0 +1,69 @@
+"""All that a client tells or asks a journal. `_resume/client_hooks.py` implements it, and is imported only for one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from starling._core import open_clients
+
+if TYPE_CHECKING:
+    from starling._core.task import Task
+    from starling._graph.graph import TaskGraph
+    from starling._graph.target import Target
+    from starling._protocol.call_format import PickledFunction
+    from starling._resume.calls import ResumableCalls
+
+
+class JournalHooks:
+    """These defaults apply without a journal, after its job has finished, and to what tasks submit."""
+
+    allows_deferral = True
+    """False if futures need the fingerprints of their tasks at once."""
+    allows_engine_writes = True
+    """False if files must be recorded, which only tasks do."""
+    annotations: tuple[str, ...] = ()
+    """The annotations that Dask's optimizer must not drop."""
+
+    def if_active(self) -> JournalHooks:
+        """These hooks if they apply to a task that is submitted here and now, and otherwise the defaults."""
+        return self
+
+    def note_run(self) -> None:
+        """The program runs a function on all workers."""
+
+    def note_plugin(self, plugin: Any) -> None:
+        """The program registers a plugin for workers."""
+
+    def note_data(self, task: Task, value: Any) -> None:
+        """The program has scattered a value."""
+
+    def plan_calls(
+        self, func: Callable[..., Any], function: PickledFunction, kwargs: Mapping[str, Any], is_pure: bool
+    ) -> ResumableCalls | None:
+        """What submits the calls of one `submit` or `map` in place of the session."""
+        return None
+
+    def plan_graph(self, graph: TaskGraph, target: Target) -> None:
+        """May replace tasks by their saved results, and set the graph's `saver`."""
+
+    def compute_frames(self, roots: list[Any], compute: Callable[[], Any]) -> Any:
+        """Returns `compute()`, or the result that the engine has given for these expressions in an earlier run."""
+        return compute()
+
+    def drop_unreadable(self, error: Exception) -> bool:
+        """True if the error is that of a saved result, which a new attempt will compute instead."""
+        return False
+
+    def write(self, wrapper: str, write: Callable[..., Any], args: Any, kwargs: Any) -> Any:
+        """Calls a writer of Dask or xarray. `wrapper` is from `_resume/hooks.py`."""
+        return write(*args, **kwargs)
+
+
+NO_JOURNAL: Final = JournalHooks()
+
+
+def of_program() -> JournalHooks:
+    """The hooks of the program's client that has a journal, if there is one. It need not be the default."""
+    clients = filter(None, (open_clients.default(), *open_clients.all_open()))
+    return next((hooks for client in clients if (hooks := client._journal()) is not NO_JOURNAL), NO_JOURNAL)
