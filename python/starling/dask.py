@@ -57,11 +57,11 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
     if isinstance(dsk, frame_hooks.Unoptimized):
         return dsk.compute(client, sync, options)
     for _ in range(source_changes.RESTARTS_MAX):
+        journal = client._journal()
         try:
             return _get(client, dsk, keys, sync, options)
         except StarlingError as error:
-            is_unreadable = client._job is not None and client._job.hits.drop_unreadable(error)
-            if is_unreadable and repetition.can_restart(graphs.lower(dsk, keys), client._session):
+            if journal.drop_unreadable(error) and repetition.can_restart(graphs.lower(dsk, keys), client._session):
                 continue
             if not source_changes.is_source_change(error):
                 raise
@@ -179,15 +179,11 @@ def _submit_lowered(
     tasks = TaskGraph(lowered.graph, wanted, lowered.annotations, options, keeps_futures, has_named_layer)
     tasks.block_bytes = lowered.block_bytes
     target = Target(client, is_local=type(client.cluster) is LocalCluster)
-    if (job := client._active_job()) is not None:
-        from starling._resume.planning import ResumePlan
-
-        with paused_gc():
-            tasks.resume_plan = ResumePlan(job, tasks, target)
+    with paused_gc():
+        client._journal().plan_graph(tasks, target)
     submit = functools.partial(submit_graph, target=target, runners=_RUNNERS, added=_PASSES)
     futures = submit_in_stages(tasks, target, submit, lowered.expression, staging)
-    if tasks.resume_plan is not None:
-        tasks.resume_plan.label_futures(futures)
+    tasks.saver.label_futures(futures)
     return futures
 
 

@@ -14,7 +14,6 @@ def rewrite_blocks(graph: TaskGraph, target: Target) -> None:
     if graph.block_bytes and not settings.why_not_applied(graph.block_bytes, len(graph.nodes)):
         from starling._blocks.graph.rewriting import Rewriter
 
-        # A journal observes each task by itself.
-        fusible = fusible_keys(graph, target) if graph.resume_plan is None else ()
+        fusible = () if graph.saver.observes_tasks else fusible_keys(graph, target)
         compares = read_settings().mode is Mode.COMPARE
         Rewriter(graph, fusible, settings.elements_min(), compares, target.expected_threads).rewrite()

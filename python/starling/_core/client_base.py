@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import threading
 import warnings
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any
 
-from starling._core import event_loop, task_context
+from starling._core import event_loop
 from starling._core.assignable import assignable_property
+from starling._core.journal_hooks import NO_JOURNAL, JournalHooks
 from starling._core.key_scope import KeyScope
 from starling._core.session import Session
 
 if TYPE_CHECKING:
-    from starling._resume.journal_run import JournalRun
     from starling.cluster import Cluster
 
 
@@ -24,12 +23,7 @@ class ClientBase(event_loop.LoopOwner):
     cluster: Cluster | None
     _session: Session
     _key_scope = KeyScope()
-    _job: JournalRun | None = None
-    """The resumable job, if the client has a journal."""
-    _launcher_job: ClassVar[JournalRun | None] = None
-    """The job of `python -m starling --resume`, which all clients of the program share."""
-    _open_launcher_job: ClassVar[Callable[[], JournalRun] | None] = None
-    """Sets that job, if the launcher leaves this to the first client."""
+    _journal_hooks: JournalHooks = NO_JOURNAL
     _is_async = False
     """True for a client that was created with `asynchronous=True`."""
 
@@ -38,10 +32,9 @@ class ClientBase(event_loop.LoopOwner):
         """True if this program started the cluster with `processes=False`."""
         return self.cluster is not None and self.cluster._runs_in_threads
 
-    def _active_job(self) -> JournalRun | None:
-        """The job to which new tasks belong. Those that tasks submit belong to none."""
-        job = self._job
-        return job if job is not None and job.is_open and task_context.current_slot() is None else None
+    def _journal(self) -> JournalHooks:
+        """The hooks for new tasks."""
+        return self._journal_hooks.if_active()
 
     def _check_task_timeout(self, task_timeout: object) -> None:
         if task_timeout is not None and self._runs_in_threads:

@@ -14,7 +14,7 @@ from dask import _task_spec
 from dask._task_spec import Alias, DataNode, GraphNode, Task, TaskRef
 from dask.order import order
 
-_EXECUTE_SUBGRAPH: Final = getattr(_task_spec, "_execute_subgraph", object())
+EXECUTE_SUBGRAPH: Final = getattr(_task_spec, "_execute_subgraph", object())
 
 
 class Kind(enum.IntEnum):
@@ -139,7 +139,7 @@ class _Flattener:
 
     def _add_task(self, task: Any, scope: _Scope) -> Operand:
         args, kwargs = task.args, task.kwargs
-        if task.func is _EXECUTE_SUBGRAPH and not kwargs and tuple(map(type, args[:3:2])) == (dict, tuple):
+        if task.func is EXECUTE_SUBGRAPH and not kwargs and tuple(map(type, args[:3:2])) == (dict, tuple):
             return self._add_subgraph(scope, *args)
         self.literals.append(task.func)
         operands = [(_LITERAL, len(self.literals) - 1)]

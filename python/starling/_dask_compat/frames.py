@@ -8,16 +8,18 @@ from __future__ import annotations
 import contextlib
 import functools
 import hashlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 import numpy as np
 import pandas as pd
 
-from starling._dask_compat.expressions import InternalsChanged, Task, import_private, is_missing
+from starling._dask_compat.expressions import InternalsChanged, import_private, is_missing
 from starling._protocol.portable_functions import PortableFunction
 
 ArrowDatasetEngine: Final = import_private("dask.dataframe.io.parquet.arrow", "ArrowDatasetEngine")
+AssignPartitioningIndex: Final = import_private("dask.dataframe.dask_expr._shuffle", "AssignPartitioningIndex")
+ParquetWriter: Final = import_private("dask.dataframe.io.parquet.core", "ToParquetFunctionWrapper")
 concat_partitions: Final = import_private("dask.dataframe.core", "_concat")
 partitioning_index: Final = import_private("dask.dataframe.shuffle", "partitioning_index")
 shuffle_group: Final = import_private("dask.dataframe.shuffle", "shuffle_group")
@@ -90,45 +92,51 @@ class CsvRead(NamedTuple):
     checks_columns: bool
     """The option `enforce`."""
     has_all_blocks: bool
-    """False if the expression selects partitions."""
+    """False if partitions may have been selected."""
     function: Callable[..., pd.DataFrame]
     """It takes a block's arguments and the keyword `columns`, and returns the partition."""
+
+
+def is_csv_function(function: Any) -> bool:
+    """True for the function of the tasks of a `read_csv`."""
+    return type(function) is functools.partial and function.func is _read_csv
 
 
 def csv_read(from_map: Any) -> CsvRead | None:
     """None if this `from_map` is not a `read_csv`."""
     if is_missing(_read_csv):
         raise InternalsChanged("dask.dataframe.io.csv._read_csv is missing")
-    if getattr(from_map.func, "func", None) is not _read_csv:
+    if not is_csv_function(from_map.func):
         return None
     with _reading("the expression of read_csv"):
-        keywords = from_map.func.keywords
-        blocks = [
-            CsvBlock(task.args[0], task.args[1], task.args[2], part[1], part[2], (task, part))
-            for task, part in zip(*from_map.iterables, strict=True)
-        ]
-        selected = from_map.operand("_partitions")
+        calls, selected = list(zip(*from_map.iterables, strict=True)), from_map.operand("_partitions")
+        read = csv_read_of(from_map.func, calls if selected is None else [calls[number] for number in selected])
+    return read._replace(has_all_blocks=selected is None)
+
+
+def csv_read_of(function: Any, calls: Iterable[tuple[Any, ...]]) -> CsvRead:
+    """From the function and the positional arguments of its tasks."""
+    with _reading("the tasks of read_csv"):
+        keywords = function.keywords
         return CsvRead(
-            blocks if selected is None else [blocks[number] for number in selected],
+            [
+                CsvBlock(task.args[0], task.args[1], task.args[2], part[1], part[2], (task, part))
+                for task, part in calls
+            ],
             reader=keywords["reader"],
             options=keywords["kwargs"],
             header=keywords["header"],
             sample=keywords["head"],
             path_column=keywords["colname"],
             checks_columns=keywords["enforce"],
-            has_all_blocks=selected is None,
-            function=from_map.func,
+            has_all_blocks=False,
+            function=function,
         )
 
 
 def csv_task_function(read: CsvRead, reader: Callable[..., pd.DataFrame]) -> Callable[..., pd.DataFrame]:
     """:attr:`CsvRead.function` with a replacement for `pandas.read_csv`."""
     return functools.partial(read.function, reader=reader)
-
-
-def with_function(task: Task, function: Callable[..., Any]) -> Task:
-    """A task that calls another function with the same arguments."""
-    return Task(task.key, function, *task.args, **task.kwargs, _data_producer=task.data_producer)
 
 
 def csv_na_strings() -> list[str]:

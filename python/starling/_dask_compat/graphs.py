@@ -9,22 +9,24 @@ import inspect
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from starling._dask_compat import releases
+from starling._dask_compat import lowering_passes, releases
 from starling._dask_compat.private_members import frame_class
 from starling.errors import VersionMismatch
 
 if _problem := releases.why_unsupported():
     raise VersionMismatch(_problem)
 
-from dask._task_spec import Alias, DataNode, GraphNode, List, Task, TaskRef
+from dask._task_spec import Alias, DataNode, GraphNode, List, Task, TaskRef, convert_legacy_task
 
 from starling._dask_compat.lazy_tasks import TASK_CLASSES
 from starling._dask_compat.lowered import INLINE_BYTES_MAX, Graph, Lowered, lower_graph, map_keys
 
 if releases.schedules_expressions():
-    from starling._dask_compat.lowering import lower_collections, lower_expression
+    from starling._dask_compat.lowering import lower_collections as _lower_collections
+    from starling._dask_compat.lowering import lower_expression
 else:
-    from starling._dask_compat.lowering_legacy import lower_collections, lower_expression
+    from starling._dask_compat.lowering_legacy import lower_collections as _lower_collections
+    from starling._dask_compat.lowering_legacy import lower_expression
 
 __all__ = [
     "INLINE_BYTES_MAX",
@@ -38,6 +40,7 @@ __all__ = [
     "Task",
     "TaskRef",
     "accepts_rename",
+    "convert_legacy_task",
     "dependents_of",
     "lower",
     "lower_collections",
@@ -48,7 +51,18 @@ __all__ = [
 
 def lower(dsk: Any, keys: Any) -> Lowered:
     """The tasks of what Dask gives to a scheduler. The keys keep their nesting, but may change."""
-    return lower_graph(dsk, keys) if isinstance(dsk, Mapping) else lower_expression(dsk, keys)
+    return _after_passes(lower_graph(dsk, keys) if isinstance(dsk, Mapping) else lower_expression(dsk, keys))
+
+
+def lower_collections(collections: list[Any], optimize_graph: bool, finalize: bool) -> tuple[Lowered, list[Any]]:
+    """One graph for all collections, with a flat list of keys for each: the key of its result if `finalize`, and
+    otherwise those of its partitions. Also returns the collections that can be rebuilt from these partitions."""
+    lowered, collections = _lower_collections(collections, optimize_graph, finalize)
+    return _after_passes(lowered), collections
+
+
+def _after_passes(lowered: Lowered) -> Lowered:
+    return lowered._replace(graph=lowering_passes.run(lowered.graph))
 
 
 def accepts_rename(collection: Any) -> bool:

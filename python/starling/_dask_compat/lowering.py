@@ -24,8 +24,6 @@ def lower_expression(expression: Any, keys: Any) -> Lowered:
 
 
 def lower_collections(collections: list[Any], optimize_graph: bool, finalize: bool) -> tuple[Lowered, list[Any]]:
-    """One graph for all collections, with a flat list of keys for each: the key of its result if `finalize`, and
-    otherwise those of its partitions. Also returns the collections that can be rebuilt from these partitions."""
     # Dask sorts the collections of an expression by their optimizers, and does not restore their order.
     by_optimizer: dict[Any, dict[int, Any]] = {}
     for position, collection in enumerate(collections):

@@ -1,7 +1,4 @@
-"""Lowers collections with Dask 2025.1 to 2025.3, where each collection has a graph.
-
-`lowering` describes the functions.
-"""
+"""Lowers collections with Dask 2025.1 to 2025.3, where each collection has a graph."""
 
 from __future__ import annotations
 

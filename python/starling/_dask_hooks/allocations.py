@@ -34,7 +34,7 @@ def _has_requests(graph: Any) -> bool:
         return False
     if any("cores" in each or "task_cores" in each for each in annotations):
         return True
-    if client._active_job() is not None and any("resume" in each for each in annotations):
+    if any(name in each for name in client._journal().annotations for each in annotations):
         return True
     resources = (each.get("resources") or () for each in annotations)
     if not any(callable(each) or "GPU" in each for each in resources):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING, Any, cast
 
-from starling._core import open_clients, task_context
+from starling._core import task_context
 from starling._core.client_base import ClientBase
 from starling._core.open_clients import _Scheduler as _Scheduler
 
@@ -31,9 +31,3 @@ def computes_on_cluster(scheduler: Any = None, collection: Any = None) -> bool:
         return False
     with task_context.ignoring_client_use():
         return is_starling(base.get_scheduler(scheduler=scheduler, collections=[collection]))
-
-
-def find_resumable_client() -> Client | None:
-    """The program's client that has a journal, if there is one. It need not be the default."""
-    clients = () if task_context.current_slot() else (open_clients.default(), *open_clients.all_open())
-    return next((client for client in clients if client is not None and client._active_job() is not None), None)

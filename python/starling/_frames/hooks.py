@@ -14,11 +14,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from starling._core import task_context
-from starling._dask_compat import import_hooks, patching, releases
+from starling._core import journal_hooks, task_context
+from starling._dask_compat import import_hooks, lowering_passes, patching, releases
 from starling._dask_compat.private_members import frame_class
 from starling._dask_compat.sort_samples import SampleSeed, keep_divisions
-from starling._dask_hooks.scheduler import client_of, find_resumable_client, is_starling
+from starling._dask_hooks.scheduler import client_of, is_starling
 
 if TYPE_CHECKING:
     from starling._dask_compat.meta_cache import MetaCache
@@ -99,7 +99,7 @@ def _attach(_: types.ModuleType) -> None:
     patching.attach("frame_persist", _persist)
     for key, wrapper in _TASK_HOOKS:
         patching.attach_while(_adjusts_tasks, key, f"_frames.{wrapper}")
-    patching.attach_while(_narrows_reads, "read_task", "_frames.tasks.csv_tasks.read_task")
+    lowering_passes.attach("_frames.tasks.csv_tasks:narrow_reads", _narrows_reads)
     patching.modify("quantile_seed", _attach_seed)
     patching.attach("lower_set_index", keep_divisions)
     patching.attach_while(lambda: _has_clients, "tokenize_parquet", "_dask_compat.parquet_tokens.tokenize_parquet_read")
@@ -208,7 +208,7 @@ class Unoptimized:
             if not sync:
                 return compute_with_tasks(self.roots)
             run = functools.partial(compute.compute, client, self.roots, options, compute_with_tasks)
-            return run() if client._job is None else client._compute_frames(self.roots, run)
+            return client._journal().compute_frames(self.roots, run)
 
 
 @contextlib.contextmanager
@@ -242,8 +242,8 @@ def _should_intercept(collections: list[Any]) -> bool:
     frame = frame_class()
     if _metas.get() is not None or not collections or not all(isinstance(each, frame) for each in collections):
         return False
-    # Only tasks record their files in a journal.
-    if any(type(each.expr).__name__ == "ToParquet" for each in collections) and find_resumable_client():
+    is_write = any(type(each.expr).__name__ == "ToParquet" for each in collections)
+    if is_write and not journal_hooks.of_program().allows_engine_writes:
         return False
     # The samples from which Dask chooses divisions must come from its own partitions.
     return not any(type(each.expr).__name__ == "RepartitionQuantiles" for each in collections) and _is_engine_enabled()

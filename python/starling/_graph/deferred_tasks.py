@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 
 def can_defer(client: Client) -> bool:
     """False in a task, where only the task's own thread can yield its slot while it waits, in `atexit` handlers, which
-    cannot start threads, and in a resumable job, whose futures need the fingerprints of their tasks."""
+    cannot start threads, and if a journal forbids it."""
     deferrals = client._session.deferrals
-    if not threading.main_thread().is_alive() or client._active_job() is not None:
+    if not threading.main_thread().is_alive() or not client._journal().allows_deferral:
         return False
     return deferrals.has_capacity() and deferrals.current() is None and task_context.current_slot() is None
 

@@ -11,7 +11,8 @@ from starling._dask_compat.graphs import Alias, GraphNode
 from starling._dask_compat.lazy_tasks import ChainTask
 
 if TYPE_CHECKING:
-    from starling._resume.planning import ResumePlan
+    from starling._graph.target import Target
+    from starling.future import Future
 
 Key: TypeAlias = Any
 Item: TypeAlias = int | tuple[tuple[int, int], ...]
@@ -39,6 +40,27 @@ class Exchange(NamedTuple):
         return len(self.writes) * len(self.parts) > len(self.writes) + len(self.parts)
 
 
+class OutputSaver:
+    """What the passes ask of a feature that saves outputs. This one saves none; `_resume/planning.py` extends it."""
+
+    observes_tasks = False
+    """True if each task runs by itself, and any output may be given to a later run."""
+
+    def mark_checkpoints(self, graph: TaskGraph, target: Target) -> None:
+        """The pass that sets `checkpoints`."""
+
+    def is_saved_whole(self, key: Key) -> bool:
+        """True if the result must not be split into parts, which are never saved."""
+        return False
+
+    def save_request(self, key: Key, steps: list[Key] | None) -> bytes | None:
+        """What asks a worker to save the output of a task, which may be fused from several steps."""
+        return None
+
+    def label_futures(self, futures: dict[Key, Future]) -> None:
+        """Gets the graph's futures, on which later tasks may depend."""
+
+
 @dataclasses.dataclass(slots=True)
 class TaskGraph:
     """The tasks of one computation. The caller gives the first fields, and each pass fills in its own."""
@@ -63,8 +85,7 @@ class TaskGraph:
     """The tasks that only a later stage needs, with the numbers of their parts, which all stages must agree on."""
     scattered: list[Task] = dataclasses.field(default_factory=list)
     """The large values that this and earlier stages have sent."""
-    resume_plan: ResumePlan | None = None
-    """The fingerprints of the tasks, if the client has a journal."""
+    saver: OutputSaver = dataclasses.field(default_factory=OutputSaver)
 
     existing: dict[Key, Task] = dataclasses.field(default_factory=dict)
     """The keys that stand for tasks on the cluster. Set by `look_up_futures`, and extended by `bind_inputs`."""
@@ -75,7 +96,7 @@ class TaskGraph:
     actors: set[Key] = dataclasses.field(default_factory=set)
     """The tasks that construct actors. Set by `cull_tasks`."""
     checkpoints: set[Key] = dataclasses.field(default_factory=set)
-    """The tasks that stay unfused, so that a journal can save their results. Set by `find_checkpoints`."""
+    """The tasks that stay unfused, so that their results can be saved. Set by the `saver`."""
     splits: dict[Key, dict[Item, int]] = dataclasses.field(default_factory=dict)
     """The tasks whose outputs have parts, with the part number of each item. Set by `split_outputs`."""
     exchanges: dict[Key, Exchange] = dataclasses.field(default_factory=dict)

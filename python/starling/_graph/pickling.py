@@ -264,8 +264,7 @@ class _Pickler:
         task_key = self._graph.task_key(key)
         output = self._values[key] = Output()
         is_silent = key not in self._graph.outputs or key in self._graph.retained
-        plan = self._graph.resume_plan
-        request = None if plan is None else plan.save_request(key, self._graph.groups.get(key))
+        request = self._graph.saver.save_request(key, self._graph.groups.get(key))
         return SubmitCall(output, task_key, call[0], call[1], self._options.encode(task_key, part), is_silent, request)
 
 

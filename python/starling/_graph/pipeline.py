@@ -30,16 +30,11 @@ class FeaturePasses(NamedTuple):
     after_splitting: tuple[Pass, ...] = ()
 
 
-def find_checkpoints(graph: TaskGraph, target: Target) -> None:
-    if graph.resume_plan is not None:
-        graph.checkpoints = graph.resume_plan.find_checkpoints(graph)
-
-
-def all_passes(added: FeaturePasses) -> tuple[Pass, ...]:
+def all_passes(graph: TaskGraph, added: FeaturePasses) -> tuple[Pass, ...]:
     return (
         look_up_futures,
         cull_tasks,
-        find_checkpoints,
+        graph.saver.mark_checkpoints,
         *added.before_splitting,
         split_outputs,
         *added.after_splitting,
@@ -54,6 +49,6 @@ def all_passes(added: FeaturePasses) -> tuple[Pass, ...]:
 def submit_graph(graph: TaskGraph, target: Target, runners: Runners, added: FeaturePasses) -> dict[Key, Future]:
     """Submits what the wanted keys need, and returns their futures."""
     with paused_gc():
-        for run_pass in all_passes(added):
+        for run_pass in all_passes(graph, added):
             run_pass(graph, target)
     return submit_steps(graph, target, pickle_tasks(graph, runners))

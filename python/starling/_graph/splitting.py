@@ -35,7 +35,7 @@ def split_outputs(graph: TaskGraph, target: Target) -> None:
         if len(items) > 1
         and key not in graph.outputs
         and _is_splittable(graph.nodes.get(key))
-        and not (graph.resume_plan and graph.resume_plan.is_saved_whole(key))
+        and not graph.saver.is_saved_whole(key)
     }
     graph.splits.update((key, parts) for key, parts in graph.retained.items() if parts is not None)
 

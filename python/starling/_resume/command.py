@@ -9,9 +9,9 @@ import sys
 from collections.abc import Callable
 from typing import Final, NoReturn
 
-from starling._core.client_base import ClientBase
 from starling._core.task_context import OBSERVE_VARIABLE
 from starling._resume.description import describe
+from starling._resume.hooks import launcher
 from starling._resume.journal_run import JournalRun, Options
 from starling._resume.manifest import Program
 from starling._resume.summary import announce
@@ -45,7 +45,7 @@ def run(run_program: Callable[[], None]) -> None:
         os.environ[OBSERVE_VARIABLE] = "1"
         if has_ranks:
             # All ranks run the script, and most become workers.
-            ClientBase._open_launcher_job = open_job
+            launcher.open_job = open_job
         else:
             open_job()
     except (ResumeError, ValueError, OSError) as error:
@@ -57,7 +57,7 @@ def run(run_program: Callable[[], None]) -> None:
             _finish()
         raise
     except KeyboardInterrupt:
-        if (job := ClientBase._launcher_job) is not None:
+        if (job := launcher.job) is not None:
             announce(f"interrupted: the journal {job.root.location} is kept, so run the same command again to go on")
         sys.exit(128 + signal.SIGINT)
     else:
@@ -65,7 +65,7 @@ def run(run_program: Callable[[], None]) -> None:
 
 
 def _open(options: Options) -> JournalRun:
-    job = ClientBase._launcher_job = JournalRun(options)
+    job = launcher.job = JournalRun(options)
     return job
 
 
@@ -95,7 +95,7 @@ def _describe(options: dict[str, str]) -> None:
 
 
 def _finish() -> None:
-    if (job := ClientBase._launcher_job) is None:
+    if (job := launcher.job) is None:
         return
     if not job.has_client and job.is_resuming:
         return announce("the program has created no Client, so the journal is kept")

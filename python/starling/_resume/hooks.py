@@ -1,17 +1,18 @@
-"""Patches the writers of Dask and xarray that delete or append, so that a resumed job can repeat them.
-
-Without a journal, the wrappers only call the writers.
-"""
+"""What every program imports of this package: the launcher's job, and the patches of the writers of Dask and xarray
+that delete or append, so that a resumed job can repeat them. Without a journal, the wrappers only call the writers."""
 
 from __future__ import annotations
 
+import dataclasses
 import functools
-import importlib
 from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
+from starling._core import journal_hooks
 from starling._dask_compat import partitioned_writes, patching
-from starling._dask_hooks.scheduler import find_resumable_client
+
+if TYPE_CHECKING:
+    from starling._resume.journal_run import JournalRun
 
 _WRAPPERS: Final = {
     "array_to_zarr": "zarr_writer.write_array",
@@ -23,6 +24,17 @@ _WRAPPERS: Final = {
     "to_sql": "appenders.write_sql",
 }
 """Each patch, with its wrapper in `_resume/dask_io/`."""
+
+
+@dataclasses.dataclass
+class _Launcher:
+    job: JournalRun | None = None
+    """The job of `python -m starling --resume`, which all clients of the program share."""
+    open_job: Callable[[], JournalRun | None] = lambda: None
+    """Sets that job, if the launcher leaves this to the first client."""
+
+
+launcher: Final = _Launcher()
 
 
 def update(scheduler: object, has_clients: bool) -> None:
@@ -39,12 +51,4 @@ def _install() -> None:
 
 
 def _write(wrapper: str, write: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    if (client := find_resumable_client()) is None or (job := client._active_job()) is None:
-        return write(*args, **kwargs)
-    from starling._resume.dask_io.writer_context import WriterContext
-
-    module, name = wrapper.split(".")
-    function = getattr(importlib.import_module(f"starling._resume.dask_io.{module}"), name)
-    return WriterContext(job, client._fingerprint_collections).call(
-        function, write, patching.bind_call(write, args, kwargs)
-    )
+    return journal_hooks.of_program().write(wrapper, write, args, kwargs)

@@ -15,7 +15,7 @@ from dask.utils import key_split
 
 from starling._dask_compat.exchange import bundle_of, writes_of
 from starling._dask_compat.graphs import Task
-from starling._graph.graph import Key, TaskGraph, layer_of
+from starling._graph.graph import Key, OutputSaver, TaskGraph, layer_of
 from starling._graph.lookup import look_up_futures
 from starling._graph.target import Target
 from starling._resume.fingerprints import identity, rules
@@ -32,8 +32,10 @@ _ALWAYS_SAVED_DEPENDENTS_MIN: Final = 8
 _REDRAWN: Final = "an impure task that they depend on had to run again; dask.annotate(resume=True) always saves it"
 
 
-class ResumePlan:
+class ResumePlan(OutputSaver):
     """The fingerprints of a graph. Constructing it changes the graph, and may wait for workers to verify results."""
+
+    observes_tasks = True
 
     def __init__(self, job: JournalRun, graph: TaskGraph, target: Target) -> None:
         self._job, self._graph, self._session = job, graph, target.session
@@ -281,7 +283,7 @@ class ResumePlan:
                 excluded.append(key)
         self._priorities.update(dict.fromkeys(excluded, Priority.NEVER))
 
-    def find_checkpoints(self, graph: TaskGraph) -> set[Key]:
+    def mark_checkpoints(self, graph: TaskGraph, target: Target) -> None:
         """The results that must be saved, and the last ones that can be before a write or a shuffle. Only those of the
         user's own functions are likely to be worth a task of their own."""
         nodes, priorities = graph.nodes, self._priorities
@@ -289,14 +291,12 @@ class ResumePlan:
         if self._has_user_code:
             unsaved = [*self._obstacles, *(key for key, priority in priorities.items() if priority == Priority.NEVER)]
             found.update(graph.resolve(name) for key in unsaved if key in nodes for name in nodes[key].dependencies)
-        return found & self._keys.keys()
+        graph.checkpoints = found & self._keys.keys()
 
     def is_saved_whole(self, key: Key) -> bool:
-        """True if the result must not be split into parts, which are never saved."""
         return key in self._keys and (type(key) is str or self._priorities.get(key) == Priority.ALWAYS)
 
     def save_request(self, key: Key, steps: list[Key] | None) -> bytes | None:
-        """The save request of a task, which may be fused from several steps."""
         steps = steps or [key]
         self._absorb_inputs(steps)
         priority = self._priorities.get(key) if key in self._keys else Priority.NEVER

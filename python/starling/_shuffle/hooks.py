@@ -10,7 +10,7 @@ import math
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from starling._dask_compat import dask_array, import_hooks, patching, releases
+from starling._dask_compat import dask_array, import_hooks, lowering_passes, patching, releases
 from starling._shuffle import p2p
 
 if TYPE_CHECKING:
@@ -20,11 +20,8 @@ _T = TypeVar("_T")
 
 _FRAME_PATCHES: Final = {
     "shuffle_layer": "tasks.shuffle_layer",
-    "shuffle_targets": "hashing.targets_task",
     "lower_sort": "divisions.share_divisions",
     "lower_set_partition": "divisions.share_divisions",
-    "parquet_task": "stale_files.write_task",
-    "parquet_barrier": "stale_files.barrier_layer",
 }
 """The wrapper of each patch of dask.dataframe."""
 
@@ -55,7 +52,11 @@ def _install() -> None:
 
 @functools.cache
 def _attach_to_frames(_: object) -> None:
-    for key, wrapper in () if releases.why_unsupported() else _FRAME_PATCHES.items():
+    if releases.why_unsupported():
+        return
+    lowering_passes.attach("_shuffle.frames.hashing:hash_directly")
+    lowering_passes.attach("_shuffle.frames.stale_files:add_manifests")
+    for key, wrapper in _FRAME_PATCHES.items():
         patching.attach_while(lambda: _has_clients, key, f"_shuffle.frames.{wrapper}")
 
 

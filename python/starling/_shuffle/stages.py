@@ -235,7 +235,7 @@ class StagedGraph:
             earlier=graph.earlier,
             retained=graph.retained,
             scattered=graph.scattered,
-            resume_plan=graph.resume_plan,
+            saver=graph.saver,
         )
 
     def _culled(self, wanted: Collection[Key]) -> TaskGraph:

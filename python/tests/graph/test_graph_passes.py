@@ -98,7 +98,7 @@ def register_task(target: Target, key: Any) -> Any:
 
 
 def steps_of(graph: TaskGraph, target: Target) -> list[Any]:
-    for run_pass in all_passes(SHUFFLE_PASSES):
+    for run_pass in all_passes(graph, SHUFFLE_PASSES):
         run_pass(graph, target)
     return list(pickle_tasks(graph, _RUNNERS))
 

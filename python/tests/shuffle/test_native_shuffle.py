@@ -125,7 +125,9 @@ def test_keys_are_hashed_as_by_dask(shape):
     for keys in (*([name] for name in names), names):
         lowered = rows.shuffle(keys, shuffle_method="tasks").expr.lower_completely()
         expr = next(it for it in lowered.walk() if type(it).__name__ == "AssignPartitioningIndex")
-        actual = hashing.targets_task(None, expr, "key", 0)({(expr.frame._name, 0): frame})
+        task = hashing.hash_directly(expr._layer())[expr._name, 0]
+        assert task.func is hashing.assign_targets
+        actual = task({(expr.frame._name, 0): frame})
         assert_frame_equal(actual, expr.operation(frame, *expr.operands[1:]), check_exact=True)
 
 

@@ -133,6 +133,6 @@ class Rewriter:
         return Task(key, run_program, program, *map(TaskRef, step.inputs), *step.literals)
 
     def _has_only_programs_as_readers(self, key: Key) -> bool:
-        # A journal may give a saved result to a run without rules.
-        is_kept = key in self._kept or self._graph.resume_plan is not None
+        # A saved result may go to a run without rules.
+        is_kept = key in self._kept or self._graph.saver.observes_tasks
         return not is_kept and all(map(self._is_program, self._readers.get(key, ())))

@@ -78,8 +78,7 @@ class PluginMethods(ClientBase):
         if self._runs_in_threads and is_kind(plugin, "NannyPlugin"):
             advice = "tasks run in this process, so set it up here, or leave out processes=False"
             warnings.warn(f"{type(plugin).__name__} is a plugin for nannies, and does not run: {advice}", stacklevel=3)
-        if (job := self._active_job()) is not None and type(plugin).__name__ != "ForwardLogging":
-            job.note_setup(f"the plugin {type(plugin).__name__}", plugin)
+        self._journal().note_plugin(plugin)
         id = uuid.uuid4().hex
         name = name or getattr(plugin, "name", None) or f"{type(plugin).__name__}-{id}"
         if not isinstance(name, str):

@@ -59,8 +59,7 @@ class RunMethods(ClientBase):
             raise ValueError(f"on_error must be 'raise', 'return' or 'ignore', not {on_error!r}")
         if nanny:
             warnings.warn("workers have no nannies: the call runs in the processes of their tasks", stacklevel=3)
-        if (job := self._active_job()) is not None:
-            job.note_run()
+        self._journal().note_run()
         call = everywhere.pickle_call(function, args, kwargs)
         tasks = everywhere.start(self._session, call, workers, sets_up=True)
         self._session.code.note_run(function, call)

@@ -87,10 +87,7 @@ class ScatterMethods(SubmitMethods):
 
     def _scatter(self, value: Any, options: bytes, may_share: bool, key: Any = None) -> Future:
         future = self._send_value(value, options, may_share, key)
-        if (job := self._active_job()) is not None and not hasattr(future._task, "fingerprint"):
-            from starling._resume.calls import describe_data
-
-            describe_data(job, future._task, value)
+        self._journal().note_data(future._task, value)
         return future
 
     def _send_value(self, value: Any, options: bytes, may_share: bool, key: Any) -> Future:

@@ -27,7 +27,6 @@ _SHARED_FUNCTION_BYTES_MIN: Final = 1024
 """The pickle size from which `map` sends its function once, rather than with every call."""
 _SHARED_FUNCTION_CALLS_MIN: Final = 32
 """The number of calls from which that is worth an extra task. A smaller function is compressed instead."""
-_ENGINE_PACKAGES: Final = ("starling._frames", "starling._sql")
 
 
 class SubmitMethods(ClientBase):
@@ -100,16 +99,8 @@ class SubmitMethods(ClientBase):
         if actor or actors:
             return submit_actor(self, func, args, kwargs, options, key)
         options = with_speculation(options, function.name)
-        resumable = self._resumable_calls(func, function, kwargs, pure) if self._job else None
+        resumable = self._journal().plan_calls(func, function, kwargs, pure)
         return self._submit(function, args, kwargs, key, pure, options, resumable)
-
-    def _resumable_calls(
-        self, func: Callable[..., Any], function: call_format.PickledFunction, kwargs: Any, pure: bool
-    ) -> ResumableCalls | None:
-        # The engine's own calls inspect files, or have effects.
-        is_internal = str(getattr(func, "__module__", "")).startswith(_ENGINE_PACKAGES)
-        job = None if is_internal else self._active_job()
-        return _resumable_calls_class()(job, self._session, func, function, kwargs, pure) if job else None
 
     def _pickle_function(self, func: Callable[..., Any]) -> call_format.PickledFunction:
         """Pickles a function, whose calls get new keys after a module has been reloaded. Raises `ClusterLost` if the
@@ -227,7 +218,7 @@ class SubmitMethods(ClientBase):
                 for args, actor_key in zip(calls, keys, strict=True)
             ]
         options = with_speculation(options, function.name)
-        resumable = self._resumable_calls(func, function, kwargs, pure) if self._job else None
+        resumable = self._journal().plan_calls(func, function, kwargs, pure)
         if _should_share(func, function, len(calls)):
             self._share_function(function, options_of("function"))
         elif len(calls) >= _SHARED_FUNCTION_CALLS_MIN:
@@ -311,13 +302,6 @@ class SubmitMethods(ClientBase):
         key = f"function-{function.name}"
         function.holder = self._session.submit(key, call, options, is_silent=True, is_listed=False)
         function.holder.code = self._session.code.holder_for(self._session, [function_pickle(function.head)])
-
-
-@functools.cache
-def _resumable_calls_class() -> type[ResumableCalls]:
-    from starling._resume.calls import ResumableCalls
-
-    return ResumableCalls
 
 
 def _should_share(func: Callable[..., Any], function: call_format.PickledFunction, call_count: int) -> bool:

@@ -16,10 +16,11 @@ import pandas as pd
 from fsspec.implementations.local import LocalFileSystem
 
 from starling._dask_compat.expressions import InternalsChanged, Task
-from starling._dask_compat.frames import CsvRead, csv_read, csv_task_function, with_function
+from starling._dask_compat.frames import CsvRead, csv_read_of, csv_task_function, is_csv_function
+from starling._dask_compat.fused_tasks import replace_steps, with_call
+from starling._dask_compat.graphs import Graph
 from starling._frames.checks import pandas_quirks
 from starling._frames.checks.self_checks import find_signature_change
-from starling._frames.expressions import Expr, operation_of
 from starling._frames.tasks.file_inspection import CLIENT_FILES_MAX
 from starling._protocol.portable_functions import PortableFunction
 from starling._settings.native import Mode, read_settings
@@ -34,24 +35,20 @@ _DATE_OPTIONS: Final = frozenset(("date_parser", "dtype_backend"))
 """They affect dates, and `_parse_dates` lacks them."""
 
 
-def read_task(by_dask: Callable[..., Task], expr: Expr, *args: Any) -> Task:
-    """Wraps the task for a partition of a `from_map`. With `compare`, Dask's tasks stay the reference."""
-    task, settings = by_dask(expr, *args), read_settings()
-    if settings.mode not in (Mode.ON, Mode.REQUIRE):
-        return task
-    cache: dict[str, Any] = expr.__dict__
-    if "_starling_reader" not in cache:
-        cache["_starling_reader"] = _find_replacement(expr)
-    function, nbytes = cache["_starling_reader"]
-    return with_function(task, function) if task.func is expr.func and nbytes >= settings.nbytes_min else task
+def narrow_reads(graph: Graph) -> Graph:
+    """A lowering pass. With `compare`, Dask's tasks stay the reference."""
+    is_on = read_settings().mode in (Mode.ON, Mode.REQUIRE)
+    return replace_steps(graph, is_csv_function, _narrow_tasks) if is_on else graph
 
 
-def _find_replacement(expr: Expr) -> tuple[Callable[..., Any], int]:
+def _narrow_tasks(tasks: list[Task]) -> list[Task] | None:
     with contextlib.suppress(OSError, InternalsChanged):
-        is_known = operation_of(expr) == "FromMapProjectable" and not find_signature_change("FromMapProjectable")
-        if is_known and (read := csv_read(expr)):
-            return block_reader(read, expr.columns), csv_bytes(read)
-    return expr.func, 0
+        read, columns = csv_read_of(tasks[0].func, (task.args for task in tasks)), tasks[0].kwargs.get("columns")
+        if type(columns) is list and not find_signature_change("FromMapProjectable"):
+            function = block_reader(read, columns)
+            if function is not read.function and csv_bytes(read) >= read_settings().nbytes_min:
+                return [with_call(task, function, *task.args) for task in tasks]
+    return None
 
 
 def csv_bytes(read: CsvRead) -> int:

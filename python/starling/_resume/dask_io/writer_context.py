@@ -13,12 +13,13 @@ from starling._resume.fingerprints.hashing import Facts, Hasher
 from starling._resume.journal.records import digest
 
 if TYPE_CHECKING:
+    from starling._core.session import Session
     from starling._resume.journal_run import JournalRun
 
 
 class WriterContext(NamedTuple):
     job: JournalRun
-    fingerprint_collections: Callable[[Sequence[Any], bool], bytes | None]
+    session: Session
 
     def call(self, wrapper: Callable[..., Any], write: Callable[..., Any], call: BoundArguments) -> Any:
         """Calls the wrapper of a writer, and records that the write has ended."""
@@ -46,5 +47,10 @@ class WriterContext(NamedTuple):
         self, collections: Sequence[Any], values: Sequence[Any] = (), with_stamps: bool = False
     ) -> str | None:
         """The same for the data of a write."""
-        lazy = self.fingerprint_collections(collections, with_stamps) if collections else b""
+        if not collections:
+            return self.hash([b"", *values])
+        # xarray also writes without Dask.
+        from starling._resume.whole_results import fingerprint_collections
+
+        lazy = fingerprint_collections(self.job, self.session, collections, with_stamps)
         return None if lazy is None else self.hash([lazy, *values])

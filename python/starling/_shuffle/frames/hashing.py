@@ -3,15 +3,16 @@ spends most of its time on selecting columns and on `meta`."""
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 import numpy as np
 import pandas as pd
 from dask.dataframe.utils import meta_nonempty
 
-from starling._dask_compat.frames import TARGETS, partitioning_index
-from starling._dask_compat.graphs import Task, TaskRef
-from starling._frames.expressions import Expr, options_of
+from starling._dask_compat.expressions import is_missing
+from starling._dask_compat.frames import TARGETS, AssignPartitioningIndex, partitioning_index
+from starling._dask_compat.fused_tasks import replace_steps, with_call
+from starling._dask_compat.graphs import Graph, Task
 from starling._protocol.portable_functions import PortableFunction
 
 _PARTITIONS_MIN: Final = 32
@@ -19,30 +20,31 @@ _PARTITIONS_MIN: Final = 32
 _CHECK_COUNT: Final = 2**31 - 2
 
 
-def targets_task(by_dask: Any, expr: Expr, key: Any, partition: int, *unknown: Any) -> Task:
-    """Wraps `AssignPartitioningIndex._task`."""
-    cache: dict[str, Any] = expr.__dict__
-    if "_starling_casts" not in cache:
-        cache["_starling_casts"] = _find_casts(expr) if expr.npartitions >= _PARTITIONS_MIN else None
-    if (casts := cache["_starling_casts"]) is None or unknown:
-        return by_dask(expr, key, partition, *unknown)
-    return Task(key, assign_targets, TaskRef((expr.frame._name, partition)), casts, expr.npartitions_out)
+def hash_directly(graph: Graph) -> Graph:
+    """A lowering pass."""
+    operation = None if is_missing(AssignPartitioningIndex) else getattr(AssignPartitioningIndex, "operation", None)
+    return replace_steps(graph, lambda function: function is operation, _replace_tasks)
 
 
-def _find_casts(expr: Expr) -> tuple[tuple[str, bool], ...] | None:
-    """Each key column, and whether it is hashed as floats. None unless that gives Dask's result for a few rows."""
-    options, meta = options_of(expr), expr.frame._meta
-    names = options.get("partitioning_index")
-    if type(meta) is not pd.DataFrame or not isinstance(names, list) or options.get("index_shuffle"):
+def _replace_tasks(tasks: list[Task]) -> list[Task] | None:
+    if len(tasks) < _PARTITIONS_MIN or (casts := _find_casts(tasks[0])) is None:
         return None
+    return [with_call(task, assign_targets, task.args[0], casts, task.args[3]) for task in tasks]
+
+
+def _find_casts(task: Task) -> tuple[tuple[str, bool], ...] | None:
+    """Each key column, and whether it is hashed as floats. None unless that gives Dask's result for a few rows."""
     try:
+        _, names, column, _, meta, is_by_index = task.args
+        if type(meta) is not pd.DataFrame or not isinstance(names, list) or is_by_index or task.kwargs:
+            return None
         if not all(type(name) is str and name in meta.columns and name != meta.index.name for name in names):
             return None
-        dtypes = [options["meta"][name].dtype for name in names]
+        dtypes = [meta[name].dtype for name in names]
         values = (dtype.categories.dtype if isinstance(dtype, pd.CategoricalDtype) else dtype for dtype in dtypes)
         casts = tuple(zip(names, map(pd.api.types.is_numeric_dtype, values), strict=True))
         rows = meta_nonempty(meta)
-        expected = expr.operation(rows, names, options["index_name"], _CHECK_COUNT, options["meta"], False)
+        expected = task.func(rows, names, column, _CHECK_COUNT, meta, False)
         return casts if assign_targets(rows, casts, _CHECK_COUNT).equals(expected) else None
     except Exception:
         # Dask has changed, or will report the error itself.
