@@ -14,7 +14,7 @@ from dask import _task_spec
 from dask._task_spec import Alias, DataNode, GraphNode, Task, TaskRef
 from dask.order import order
 
-EXECUTE_SUBGRAPH: Final = getattr(_task_spec, "_execute_subgraph", object())
+EXECUTE_SUBGRAPH: Final[Any] = getattr(_task_spec, "_execute_subgraph", object())
 
 
 class Kind(enum.IntEnum):

@@ -47,5 +47,5 @@ def _substitute(node: Any, new: dict[int, Task]) -> Any:
         return with_call(node, node.func, _substitute(inner, new))
     if type(node) is Task and node.func is EXECUTE_SUBGRAPH:
         subgraph = {key: _substitute(inner, new) for key, inner in node.args[0].items()}
-        return with_call(node, node.func, subgraph, *node.args[1:])
+        return with_call(node, EXECUTE_SUBGRAPH, subgraph, *node.args[1:])
     return new.get(id(node), node)

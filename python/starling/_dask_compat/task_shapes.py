@@ -38,7 +38,7 @@ def shape_of(structure: Structure) -> Shape:
 
 
 def is_subgraph(function: Any) -> bool:
-    return function is flat_tasks._EXECUTE_SUBGRAPH
+    return function is flat_tasks.EXECUTE_SUBGRAPH
 
 
 def is_container(function: Any) -> bool:
