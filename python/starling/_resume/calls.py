@@ -109,7 +109,7 @@ class ResumableCalls:
             )
             task = session.submit(key, self._function.call(arguments), options, save_request=request)
             task.fingerprint = obstacle
-            job.count({obstacle: 1}, tasks=1)
+            job.summary.count({obstacle: 1}, tasks=1)
             return task
         record_key = entry.value_key
         saved = job.contents.values.get(record_key)
@@ -117,13 +117,13 @@ class ResumableCalls:
             job.redo([entry.effects] if entry.effects else ())
             call = call_format.pickle_call(call_format.pickle_function(loader.function), loader.args, loader.kwargs)
             task = session.submit(key, call, options)
-            job.count(tasks=1, resumed=1)
+            job.summary.count(tasks=1, resumed=1)
         else:
             saved, priority = None, Priority.ALWAYS if traits.outputs else self._priority
             files = KnownFiles(traits.paths, {entry.key: traits.outputs} if traits.outputs else {})
             request = identity.encode_save_request(job, entry.receipt, priority, files, bool(traits.outputs))
             task = session.submit(key, self._function.call(arguments), options, save_request=request)
-            job.count(tasks=1)
+            job.summary.count(tasks=1)
         # Only the dependents of the same draw may be resumed.
         task.fingerprint = record_key if self._is_pure else in_epoch(record_key, saved.run if saved else job.run)
         if not self._has_sample:
@@ -189,7 +189,7 @@ class ResumableCalls:
                 task.fingerprint = prefix + pickled
             if not self._has_sample:
                 self._compare_sample(pickles[0], is_hit=False)
-            job.count(tasks=len(tasks))
+            job.summary.count(tasks=len(tasks))
             return tasks
         calls = zip(keys, pickles, strict=True)
         return [self.submit(key, args_of[pickled], ([pickled], []), options) for key, pickled in calls]

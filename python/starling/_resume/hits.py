@@ -201,7 +201,7 @@ class Hits:
         count = max(1, len(addresses)) * _VALUES_PER_CALL
         for start in range(0, len(keys), count):
             self._verify_round(session, {key: extents[key] for key in keys[start : start + count]}, addresses)
-        job.count(
+        job.summary.count(
             damaged=sum(self._contents.values.pop(key, None) is not None for key in keys if key not in self._verified)
         )
 
@@ -226,7 +226,7 @@ class Hits:
         values = self._contents.values
         for key in [key for key, saved in list(values.items()) if isinstance(saved.decode()[1], Extent)]:
             values.pop(key, None)
-        self._job.count(damaged=1)
+        self._job.summary.count(damaged=1)
         return True
 
 

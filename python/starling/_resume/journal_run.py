@@ -5,13 +5,12 @@ from __future__ import annotations
 import atexit
 import collections
 import contextlib
-import copy
 import errno
 import math
 import os
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling._core.sizes import parse_bytes
@@ -89,12 +88,11 @@ class JournalRun:
         self.is_open, self.is_saving, self.has_client = True, True, False
         self.old_workers = OldWorkers()
         self._is_finished = False
-        self._counting, self._closed = threading.Lock(), threading.Event()
+        self._stopping, self._closed = threading.Lock(), threading.Event()
         self._samples: collections.Counter[str] = collections.Counter()
         self._setup_counts: collections.Counter[str] = collections.Counter()
         self._ambiguous_classes: set[str] = set()
         self._differences: list[str] = []
-        self._printed: list[str] = []
         self.local_files, self.local_folders = _list_working_directory()
         with self._explaining_errors():
             self._lease = self._acquire()
@@ -333,11 +331,6 @@ class JournalRun:
 
     # What the run reports.
 
-    def count(self, reasons: Mapping[str, int] | None = None, **counts: int) -> None:
-        """Adds to the fields of the summary. `reasons` has the number of tasks for each, or 0."""
-        with self._counting:
-            self.summary.add(reasons, counts)
-
     def has_changes(self) -> bool:
         """True if the program or its inputs are known to differ from those of an earlier run."""
         return self.is_edited or bool(self.summary.changed_inputs)
@@ -347,11 +340,11 @@ class JournalRun:
         self.has_other_tasks = True
         if not any(reason.startswith("the first task") for reason in self.summary.reasons):
             causes = "its code or arguments have changed, or contain the time or an unseeded random number"
-            self.count({f"the first task that differs from the previous run is `{label}`: {causes}": 0})
+            self.summary.count({f"the first task that differs from the previous run is `{label}`: {causes}": 0})
 
     def stop_saving(self, reason: str) -> None:
         """Warns once. The job continues."""
-        with self._counting:
+        with self._stopping:
             was_saving, self.is_saving = self.is_saving, False
         if was_saving and not self._is_finished:
             warn(f"no more results are saved in the journal {self.root.location}: {reason}. The job continues")
@@ -383,21 +376,14 @@ class JournalRun:
                     self._manifest.is_saved, self._manifest.retry_at = False, math.inf
                     self._save_manifest()
             if self.publish is not None and published != self.summary:
-                with self._counting:
-                    published = copy.deepcopy(self.summary)
+                published = self.summary.copy()
                 self.publish(self)
-            if time.monotonic() >= next_summary and self.summary.tasks and self._print_summary():
+            if (
+                time.monotonic() >= next_summary
+                and self.summary.tasks
+                and self.summary.announce_new_lines(is_partial=self.is_open and self.is_resuming)
+            ):
                 next_summary = time.monotonic() + _SUMMARY_INTERVAL_SECONDS
-
-    def _print_summary(self) -> bool:
-        with self._counting:
-            lines = self.summary.lines()
-            if self.is_open and self.is_resuming:
-                lines[0] = f"so far, {lines[0]}"
-            new, self._printed = [line for line in lines if line not in self._printed], lines
-        for line in new:
-            announce(line)
-        return bool(new)
 
     # The end.
 
@@ -420,7 +406,7 @@ class JournalRun:
         observer.scripts.remove(self.script)
         self.writer.end_segment()
         self.is_saving = False
-        self._print_summary()
+        self.summary.announce_new_lines(is_partial=False)
         return True
 
     def finish(self) -> None:

@@ -210,7 +210,7 @@ class ResumePlan(OutputSaver):
         # Dask's last task only collects the results.
         if name := next((it for it in names if not it.startswith("finalize")), None):
             job.report_difference(name)
-        job.count(reasons, tasks=task_count, resumed=task_count - len(running))
+        job.summary.count(reasons, tasks=task_count, resumed=task_count - len(running))
         job.writer.flush()
 
     def _redo_effects(self, running: set[Key]) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import os
 import sys
+import threading
 from collections.abc import Collection, Mapping
 from typing import Final
 
@@ -33,15 +34,35 @@ class Summary:
     damaged: int = 0
     """The files and saved results that could not be read."""
     reasons: dict[str, int] = dataclasses.field(default_factory=dict)
-    """Why tasks could not be resumed, with their number, which is 0 if it is unknown."""
+    """Why tasks could not be resumed, with their number, which is 0 if it is unknown. It is replaced, never changed."""
+    _announced: list[str] = dataclasses.field(default_factory=list, repr=False, compare=False)
+    _lock: threading.Lock = dataclasses.field(default_factory=threading.Lock, repr=False, compare=False)
 
-    def add(self, reasons: Mapping[str, int] | None, counts: Mapping[str, int]) -> None:
-        fields = vars(self)
-        for name in counts:
-            fields[name] += counts[name]
-        for reason, count in reasons.items() if reasons else ():
-            if reason in self.reasons or len(self.reasons) < _REASONS_MAX:
-                self.reasons = {**self.reasons, reason: self.reasons.get(reason, 0) + count}
+    def count(self, reasons: Mapping[str, int] | None = None, **counts: int) -> None:
+        """Adds to the fields. `reasons` has the number of tasks for each, or 0."""
+        with self._lock:
+            for name in counts:
+                vars(self)[name] += counts[name]
+            for reason, count in reasons.items() if reasons else ():
+                if reason in self.reasons or len(self.reasons) < _REASONS_MAX:
+                    self.reasons = {**self.reasons, reason: self.reasons.get(reason, 0) + count}
+
+    def copy(self) -> Summary:
+        with self._lock:
+            return dataclasses.replace(
+                self, changed_inputs=self.changed_inputs.copy(), changed_outputs=self.changed_outputs.copy()
+            )
+
+    def announce_new_lines(self, is_partial: bool) -> bool:
+        """Prints the lines that have changed since the last call. False if there are none."""
+        with self._lock:
+            lines = self.lines()
+            if is_partial:
+                lines[0] = f"so far, {lines[0]}"
+            new, self._announced = [line for line in lines if line not in self._announced], lines
+        for line in new:
+            announce(line)
+        return bool(new)
 
     def lines(self) -> list[str]:
         """Empty if there is nothing to say, as in most first runs."""

@@ -80,14 +80,14 @@ def compute_frames(job: JournalRun, session: Session, roots: list[Any], compute:
             else:
                 results = loading.unpickle([place[0], *map(bytearray, place[1:])], job.classes)
         except Exception:
-            job.count(damaged=1)
+            job.summary.count(damaged=1)
         else:
-            job.count(tasks=1, resumed=1)
+            job.summary.count(tasks=1, resumed=1)
             return results
     started = time.perf_counter()
     results = compute()
     seconds = time.perf_counter() - started
-    job.count(tasks=1)
+    job.summary.count(tasks=1)
     if (
         job.is_saving
         and seconds >= (0 if identity.current_annotation() else _SAVED_SECONDS_MIN)

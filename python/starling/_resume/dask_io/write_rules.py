@@ -36,7 +36,7 @@ def _store_block(job: JournalRun, call: Call) -> Effect | None:
     if (chunks := zarr_layout.select_chunks(array, index)) is None:
         return None
     if not chunks.are_whole:
-        job.count({"tasks write parts of Zarr chunks or shards: use chunks that are multiples of these": 0})
+        job.summary.count({"tasks write parts of Zarr chunks or shards: use chunks that are multiples of these": 0})
     options = without_computed((), {name: arguments.get(name) for name in ("x", "return_stored", "load_stored")})
     identity = source.identity, chunks.ranges, options
     # With `return_stored`, the result may be the array, which holds the credentials of its store.
