@@ -67,7 +67,7 @@ class ResumableCalls:
         self._hasher: Hasher | None = None
         self._priority = _WANTED if is_pure else _SHARED_DRAW
         common = None if kwargs else job.functions.get(cache_key := (function.head, is_pure, session.code.reloads))
-        self._has_sample = common is not None and not job.wants_sample(function.name)
+        self._has_sample = common is not None and not job.hits.wants_sample(function.name)
         self._common: _Function = common or self._describe_function()
         # The rule of an object in a function's state may stamp files.
         if common is None and not kwargs and function.is_cacheable:
@@ -161,8 +161,8 @@ class ResumableCalls:
         self._has_sample, name = True, self._function.name
         # The hash of a call with futures also changes with the draws of its inputs.
         sample = self._common.prefix + local * local.startswith(pickle.PROTO)
-        if self._job.compare_sample(name, digest(sample)) and not is_hit:
-            self._job.report_difference(name)
+        if self._job.hits.compare_sample(name, digest(sample)) and not is_hit:
+            self._job.hits.report_difference(name)
 
     def submit_all(
         self,

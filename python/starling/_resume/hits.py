@@ -21,7 +21,7 @@ from starling._resume.fingerprints.identity import JournalEntry
 from starling._resume.fingerprints.rules import Call
 from starling._resume.journal import loading
 from starling._resume.journal.executions import Execution
-from starling._resume.journal.records import NO_KEY, Extent
+from starling._resume.journal.records import NO_KEY, Extent, Kind, digest
 from starling._resume.journal.save_requests import Outputs
 from starling._resume.observing import stamps
 from starling.errors import ResumeError, StarlingError
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 PYTHON: Final = "{}.{}".format(*sys.version_info)
 _CALLS_PER_WORKER: Final = 4
 _VALUES_PER_CALL: Final = 2000
+_SAMPLES_PER_LABEL: Final = 4
 _LOST_RECORD: Final = ""
 """Stands for the input that has changed if the record of a process's state is missing."""
 _CAN_SAVE: Final = "__import__('importlib.util').util.find_spec('starling._resume') is not None"
@@ -45,6 +46,9 @@ class Hits:
         self._job, self._contents = job, job.contents
         self.submitted: set[Execution] = set()
         """The executions with changes whose tasks this run has submitted again."""
+        self.has_other_tasks = False
+        """True if a task differs from that of the previous run, as it also does if the script omits finished ones."""
+        self._samples: dict[str, int] = {}
         self._verified: set[bytes] = set()
         self._has_verified_all = False
         inputs = self._contents.inputs()
@@ -151,6 +155,26 @@ class Hits:
     def forget_variables(self) -> None:
         """Called when the workers are set up."""
         self._variables = None
+
+    def wants_sample(self, label: str) -> bool:
+        return self._samples.get(label, 0) < _SAMPLES_PER_LABEL
+
+    def compare_sample(self, label: str, fingerprint: bytes) -> bool:
+        """Records one of the first tasks with this label. True if that of the previous run was another."""
+        if not self.wants_sample(label):
+            return False
+        number = self._samples[label] = self._samples.get(label, 0) + 1
+        key = digest(f"sample {number} {label}".encode(errors="replace"))
+        if (before := self._contents.notes.get(key)) != fingerprint:
+            self._job.append(Kind.NOTE, key, fingerprint)
+        return before not in (None, fingerprint)
+
+    def report_difference(self, label: str) -> None:
+        """Names the first task that is not the same as in the previous run."""
+        self.has_other_tasks = True
+        if not any(reason.startswith("the first task") for reason in self._job.summary.reasons):
+            causes = "its code or arguments have changed, or contain the time or an unseeded random number"
+            self._job.summary.count({f"the first task that differs from the previous run is `{label}`: {causes}": 0})
 
     def loaders(self, session: Session, keys: Collection[bytes], expects_more: bool = False) -> dict[bytes, Call]:
         """The calls for those saved results that can be read. The others are dropped from the job's contents.

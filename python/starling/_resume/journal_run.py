@@ -39,7 +39,6 @@ if TYPE_CHECKING:
 _DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _SUMMARY_INTERVAL_SECONDS: Final = 60.0
 _DIFFERENCES_MAX: Final = 10
-_SAMPLES_PER_LABEL: Final = 4
 _REPAIR: Final = "repair that, or use --start-over (start_over=True)"
 
 
@@ -81,15 +80,12 @@ class JournalRun:
         """True once this run has submitted code of the user that can keep what it reads for later tasks."""
         self.is_edited = False
         """True if the program's text or arguments differ from those of an earlier run."""
-        self.has_other_tasks = False
-        """True if a task differs from that of the previous run, as it also does if the script omits finished ones."""
         self.has_lost_notes = self._has_reported_outage = self._has_manifest = False
         self._program = options.program or Program.of_this_process()
         self.is_open, self.is_saving, self.has_client = True, True, False
         self.old_workers = OldWorkers()
         self._is_finished = False
         self._stopping, self._closed = threading.Lock(), threading.Event()
-        self._samples: collections.Counter[str] = collections.Counter()
         self._setup_counts: collections.Counter[str] = collections.Counter()
         self._ambiguous_classes: set[str] = set()
         self._differences: list[str] = []
@@ -316,31 +312,11 @@ class JournalRun:
         except OSError as error:
             raise ResumeError(f"what a finished task has written cannot be restored ({error}): {_REPAIR}") from error
 
-    def wants_sample(self, label: str) -> bool:
-        return self._samples.get(label, 0) < _SAMPLES_PER_LABEL
-
-    def compare_sample(self, label: str, fingerprint: bytes) -> bool:
-        """Records one of the first tasks with this label. True if that of the previous run was another."""
-        if not self.wants_sample(label):
-            return False
-        self._samples[label] += 1
-        key = digest(f"sample {self._samples[label]} {label}".encode(errors="replace"))
-        if (before := self.contents.notes.get(key)) != fingerprint:
-            self.append(Kind.NOTE, key, fingerprint)
-        return before not in (None, fingerprint)
-
     # What the run reports.
 
     def has_changes(self) -> bool:
         """True if the program or its inputs are known to differ from those of an earlier run."""
         return self.is_edited or bool(self.summary.changed_inputs)
-
-    def report_difference(self, label: str) -> None:
-        """Names the first task that is not the same as in the previous run."""
-        self.has_other_tasks = True
-        if not any(reason.startswith("the first task") for reason in self.summary.reasons):
-            causes = "its code or arguments have changed, or contain the time or an unseeded random number"
-            self.summary.count({f"the first task that differs from the previous run is `{label}`: {causes}": 0})
 
     def stop_saving(self, reason: str) -> None:
         """Warns once. The job continues."""

@@ -197,7 +197,7 @@ class ResumePlan(OutputSaver):
             needed, lost_hits = self._load_hits()
             running = [key for key in running if key in needed]
             reasons.update({_REDRAWN: lost_hits} if lost_hits else {})
-            job.has_other_tasks |= lost_hits > 0
+            job.hits.has_other_tasks |= lost_hits > 0
             self._redo_effects(needed)
         self._without_request = {key: self._tasks[key][1] for key in (needed if job.is_resuming else self._tasks)}
         writes = {key: it.outputs for key, (_, _, it) in self._tasks.items() if it is not None and it.outputs}
@@ -209,7 +209,7 @@ class ResumePlan(OutputSaver):
         names = (describer.user_functions.get(key) or key_split(layer_of(key)) for key in keys)
         # Dask's last task only collects the results.
         if name := next((it for it in names if not it.startswith("finalize")), None):
-            job.report_difference(name)
+            job.hits.report_difference(name)
         job.summary.count(reasons, tasks=task_count, resumed=task_count - len(running))
         job.writer.flush()
 
@@ -223,7 +223,7 @@ class ResumePlan(OutputSaver):
         """True if the task's function or arguments are not those of its counterpart in the previous run."""
         if key not in self._fingerprints or (local := self._tasks[key][0]) is None:
             return False
-        return self._job.compare_sample(key_split(layer_of(key)), digest(local))
+        return self._job.hits.compare_sample(key_split(layer_of(key)), digest(local))
 
     def _load_hits(self) -> tuple[set[Key], int]:
         """Puts loading tasks into the graph. Returns the keys that must run, and how many of these had been saved."""

@@ -125,7 +125,7 @@ class UndoPolicy:
 
     def _check_omitted_tasks(self) -> None:
         job, effects = self._job, self._job.effects
-        unclaimed = effects.find_unclaimed_executions(not job.has_other_tasks)
+        unclaimed = effects.find_unclaimed_executions(not job.hits.has_other_tasks)
         if not job.options.is_from_start:
             # A task that was submitted again has replaced its rows.
             omitted = (it for it in effects.find_unclaimed_executions(True) if it not in job.hits.submitted)
