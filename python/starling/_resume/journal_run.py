@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import atexit
-import collections
 import contextlib
 import errno
 import math
@@ -86,7 +85,6 @@ class JournalRun:
         self.old_workers = OldWorkers()
         self._is_finished = False
         self._stopping, self._closed = threading.Lock(), threading.Event()
-        self._setup_counts: collections.Counter[str] = collections.Counter()
         self._ambiguous_classes: set[str] = set()
         self._differences: list[str] = []
         self.local_files, self.local_folders = _list_working_directory()
@@ -236,9 +234,7 @@ class JournalRun:
         with self.lock:
             if name.startswith("the plugin") and not self.options.is_from_start:
                 self._manifest.add_unseen(f"what {name} reads")
-            self._setup_counts[name] += 1
-            number = f" number {self._setup_counts[name]}" if self._setup_counts[name] > 1 else ""
-            self._check(self._manifest.add_setup(name + number, fingerprint))
+            self._check(self._manifest.add_setup(name, fingerprint))
             self._save_manifest()
 
     def note_class(self, cls: type) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import math
 import os
@@ -36,6 +37,7 @@ class Manifest:
         self.is_saved = False
         self._seen: set[str] = set()
         self._module_count = 0
+        self._setup_counts: collections.Counter[str] = collections.Counter()
 
     def compare(self) -> list[str]:
         """The differences that are known before the program has imported anything."""
@@ -79,7 +81,9 @@ class Manifest:
         return [f"the module {path} has changed" for path in sorted(changed)]
 
     def add_setup(self, name: str, fingerprint: bytes) -> list[str]:
-        """Adds a plugin, an upload or the environment of the workers."""
+        """Adds a plugin, an upload or the environment of the workers. Those with the same name are numbered."""
+        self._setup_counts[name] += 1
+        name += f" number {self._setup_counts[name]}" if self._setup_counts[name] > 1 else ""
         before, now = self.entries["setup"].get(name), fingerprint.hex()
         self.entries["setup"][name] = now
         self.is_saved &= before == now
