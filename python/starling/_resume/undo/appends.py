@@ -39,7 +39,6 @@ class Append(NamedTuple):
 class AppendedFile:
     def __init__(self, path: str, appends: Sequence[Append], log: Callable[[bytes, Change], None]) -> None:
         self.path, self._log = path, log
-        self._was_created = any(it.change.before == stamps.MISSING for it in appends)
         self._start = min(it.offset for it in appends)
         self.present: dict[tuple[bytes, int], Append] = {}
         """The appends of earlier runs that the file still has, and that no task has claimed, with exact offsets."""
@@ -95,7 +94,7 @@ class AppendedFile:
         if self._is_rearranged:
             return
         before, tail = stamps.status(self.path), self._read_tail()
-        if not any(it.execution in executions for it in self.present.values()) and (tail or not self._was_created):
+        if not any(it.execution in executions for it in self.present.values()) and (tail or self.creator is None):
             return
         appends, rest, at = sorted(self.present.values(), key=lambda it: it.offset), bytearray(), 0
         for append in appends:
@@ -108,7 +107,7 @@ class AppendedFile:
                 self._log(moved.execution, moved.change)
                 rest += append.data
         rest += tail[at:]
-        if self._was_created and not rest and stamps.size_in(before) == len(tail):
+        if self.creator is not None and not rest and stamps.size_in(before) == len(tail):
             os.remove(self.path)
         elif appends:
             is_restored = not rest and stamps.size_in(appends[0].change.before) >= 0
