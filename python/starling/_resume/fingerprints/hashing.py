@@ -27,7 +27,7 @@ from starling._resume.fingerprints.released_names import HASHED_BY_CODE
 from starling._resume.fingerprints.rules import NotResumableError
 from starling._resume.fingerprints.statefulness import may_keep_state
 from starling._resume.journal.records import KEY_BYTES, digest
-from starling._resume.observing.callers import is_users_file, is_users_module
+from starling._resume.observing.callers import SCRIPT_MODULES, is_users_file, is_users_module
 
 if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
@@ -275,7 +275,7 @@ class Hasher:
         variables = [(name, function.__globals__[name]) for name in names if name in function.__globals__]
         found = Facts()
         state = self.encode((function.__defaults__, function.__kwdefaults__, vars(function), *cells, *variables), found)
-        if function.__module__ in ("__main__", "__mp_main__") or is_users_file(function.__code__.co_filename):
+        if function.__module__ in SCRIPT_MODULES or is_users_file(function.__code__.co_filename):
             self._note_user_code(function)
             found.paths.update(dict.fromkeys(filter(self.may_be_path, strings), False))
         facts.update(found, are_arguments=False)
@@ -374,7 +374,7 @@ def _refuse(reason: str, hasher: Hasher, value: Any, facts: Facts) -> bytes:
 def _is_imported(value: Any) -> bool:
     """True for a function or class that workers find by its name."""
     name = value.__module__
-    if name in ("__main__", "__mp_main__") or not isinstance(name, str):
+    if name in SCRIPT_MODULES or not isinstance(name, str):
         return False
     found: Any = sys.modules.get(name)
     for part in value.__qualname__.split("."):
