@@ -6,6 +6,7 @@ import asyncio
 import collections
 import contextlib
 import os
+import weakref
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
@@ -39,8 +40,8 @@ class FileStore:
         self._is_receiving = asyncio.Lock()
         self._is_providing = asyncio.Lock()
         self._downloads = asyncio.Semaphore(_DOWNLOADS_MAX)
-        self._host_locks: dict[str, asyncio.Lock] = {}
-        self._downloads_by_host: collections.Counter[str] = collections.Counter()
+        self._host_locks: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
+        """A host's lock exists while a download holds it or waits for it."""
         self._copies: collections.deque[tuple[str, str]] = collections.deque(maxlen=1024)
         """The hosts and paths of the latest copies of the program."""
 
@@ -87,16 +88,11 @@ class FileStore:
         """Serves :func:`download`. The workers of a host take turns, so that all but the first find a local copy."""
         request = await comm.read()
         host = request["host"]
-        self._downloads_by_host[host] += 1
         try:
             async with self._host_locks.setdefault(host, asyncio.Lock()):
                 await self._send(comm, request["name"], host, request["path"])
         except TakeoverError as error:
             await comm.write(str(error))
-        finally:
-            self._downloads_by_host[host] -= 1
-            if not self._downloads_by_host[host]:
-                del self._downloads_by_host[host], self._host_locks[host]
 
     async def _send(self, comm: Any, name: str, host: str, destination: str) -> None:
         copies = [path for at, path in reversed(self._copies) if at == host][:_COPIES_MAX]
