@@ -121,8 +121,9 @@ class _Bridge:
                 await asyncio.sleep(_RETRY_SECONDS_AFTER_FAILURE)
             await asyncio.sleep(_RETRY_SECONDS)
 
-    async def _call(self, request: dict[str, Any]) -> Any:
-        comm = await self._route.connect()
+    async def _call(self, request: object, subject: str | None = None) -> Any:
+        """Asks once on a new connection: Dask's scheduler, or with a subject its agent."""
+        comm = await (self._route.connect() if subject is None else self._route.open(subject))
         try:
             return await ask(comm, request)
         finally:
@@ -174,16 +175,9 @@ class _Bridge:
                 await installation.send_file(comm, file, compresses=is_program)
 
     async def _leave(self) -> None:
-        async def leave() -> None:
-            comm = await self._route.open("leave")
-            try:
-                await ask(comm, self._settings.id)
-            finally:
-                comm.abort()
-
         if self._is_connected:
             with contextlib.suppress(*CONNECTION_ERRORS, TakeoverError):
-                await asyncio.wait_for(leave(), _LEAVE_SECONDS)
+                await asyncio.wait_for(self._call(self._settings.id, subject="leave"), _LEAVE_SECONDS)
             self._is_connected = False
 
 
