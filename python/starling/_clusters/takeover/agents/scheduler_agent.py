@@ -233,12 +233,9 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
         return Status.dont_reply
 
     async def _serve(self, comm: Any, subject: str) -> None:
-        if subject == "client":
-            await self._serve_client(comm)
-        elif subject == "worker":
-            await self._serve_worker(comm)
-        elif subject == "leave":
-            await self._serve_leave(comm)
+        handlers = {"client": self._serve_client, "worker": self._serve_worker, "leave": self._serve_leave}
+        if subject in handlers:
+            await handlers[subject](comm)
         elif subject in ("upload", "download") and self._files is not None:
             serve = self._files.serve_upload if subject == "upload" else self._files.serve_download
             await first_of(serve(comm), self._changes.until(lambda: self._is_ending))
