@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
-import inspect
 import math
 import sys
 import time
@@ -269,8 +268,7 @@ class SpecCluster(Cluster):
 
     async def _close_worker(self, name: Any) -> None:
         try:
-            if inspect.isawaitable(result := self.workers[name].close()):
-                await result
+            await event_loop.settle(self.workers[name].close())
         finally:
             self.workers.pop(name, None)
 

@@ -117,9 +117,9 @@ class Takeover:
         finally:
             self.companion = companion
         self._warn_of_problems()
-        watch = threading.Thread(target=versions.watch, args=(companion.session,), name="starling-versions")
-        watch.daemon = True
-        watch.start()
+        threading.Thread(
+            target=versions.watch, args=(companion.session,), name="starling-versions", daemon=True
+        ).start()
         stalls.watch(
             companion.session, advice="call `scale` or `adapt` of the Dask cluster, unless it is starting some"
         )

@@ -15,6 +15,7 @@ import sys
 import tarfile
 import zlib
 from collections.abc import Awaitable, Callable, Iterable
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from starling._clusters.takeover.agents.comms import TakeoverError, ask
@@ -125,13 +126,13 @@ def copy_local(candidates: Iterable[str], digest: str, path: str) -> bool:
         with contextlib.suppress(OSError):
             if not os.path.isfile(candidate):
                 continue
-            _remove(path)
+            Path(path).unlink(missing_ok=True)
             if not _link_private(candidate, path):
                 shutil.copyfile(candidate, path)
                 os.chmod(path, 0o700)
             if digest_of(path) == digest:
                 return True
-    _remove(path)
+    Path(path).unlink(missing_ok=True)
     return False
 
 
@@ -143,13 +144,8 @@ def _link_private(source: str, path: str) -> bool:
         is_private = status.st_uid in (0, os.getuid()) and not status.st_mode & 0o022 and not os.path.islink(path)
         if is_private and os.access(path, os.X_OK):
             return True
-    _remove(path)
+    Path(path).unlink(missing_ok=True)
     return False
-
-
-def _remove(path: str) -> None:
-    with contextlib.suppress(FileNotFoundError):
-        os.unlink(path)
 
 
 async def send_file(comm: Any, file: Any, compresses: bool) -> None:
