@@ -8,9 +8,9 @@ created --> starting --> running --> closing --> closed
 
 from __future__ import annotations
 
+import abc
 import concurrent.futures
 import contextlib
-import functools
 import logging
 import threading
 from collections.abc import Callable
@@ -31,7 +31,7 @@ _WAIT_SECONDS_MAX: Final = 3600.0
 logger: Final = logging.getLogger("starling.cluster")
 
 
-class Node:
+class Node(abc.ABC):
     """A node in a companion. It sets the `status` of its owner."""
 
     companion: Companion
@@ -47,17 +47,17 @@ class Node:
         self._has_failed = False
         owner.status = Status.created
 
+    @abc.abstractmethod
     def _start(self) -> None:
         """Sets `companion`."""
-        raise NotImplementedError
 
+    @abc.abstractmethod
     def _stop(self) -> None:
         """Frees whatever `_start` has got to."""
-        raise NotImplementedError
 
+    @abc.abstractmethod
     def _supervise(self) -> None:
         """Runs on a thread, and returns when the node should close."""
-        raise NotImplementedError
 
     def start(self) -> None:
         """Starts the node. Call it once."""
@@ -122,17 +122,16 @@ class Node:
         """Sends a request to the cluster, and waits for the response."""
         return self.session.rpc_in_slot(method, timeout, **details)
 
-    def wait_for_event(self, name: str, time_left: Callable[[], float | None] = lambda: None) -> bool:
+    def wait_for_event(self, name: str, time_left: Callable[[], float | None]) -> bool:
         """Waits until a cluster event is set, or returns false on timeout. Raises `StarlingError` if the companion has
         exited or the cluster is lost."""
-        await_event = functools.partial(self._await_event, name)
         while (seconds := time_left()) != 0:
             # A change of the leader may fail one request.
             with contextlib.suppress(errors.StarlingError):
-                if await_event(min(seconds or _WAIT_SECONDS_MAX, _WAIT_SECONDS_MAX)):
+                if self._await_event(name, min(seconds or _WAIT_SECONDS_MAX, _WAIT_SECONDS_MAX)):
                     return True
                 continue
-            if await_event(0):
+            if self._await_event(name, 0):
                 return True
         return False
 
