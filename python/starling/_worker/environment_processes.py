@@ -66,7 +66,7 @@ class EnvironmentProcesses:
     def _reserve(self, bundle: Bundle, number: int) -> tuple[_Child, queue.SimpleQueue[Frame]]:
         assert bundle.environment is not None
         with self._lock:
-            child = self._children.pop(bundle.environment, None) or self._start(bundle)
+            child = self._children.pop(bundle.environment, None) or self._start(bundle.environment, bundle.sender)
             self._children[bundle.environment] = child
             completions = child.completions[number] = queue.SimpleQueue()
         if (names := child.installation.unavailable) and (bundle.sender, bundle.environment) not in self._notified:
@@ -75,8 +75,7 @@ class EnvironmentProcesses:
             events.notify_sender(bundle, "unavailable packages", text)
         return child, completions
 
-    def _start(self, bundle: Bundle) -> _Child:
-        assert bundle.environment is not None
+    def _start(self, environment: Environment, sender: str) -> _Child:
         unused = [key for key, child in self._children.items() if not child.has_state and not child.completions]
         for key in unused[: max(0, len(self._children) + 1 - _CHILDREN_KEPT)]:
             self._children.pop(key).close()
@@ -85,7 +84,7 @@ class EnvironmentProcesses:
         try:
             if len(self._children) >= _CHILDREN_MAX:
                 raise uv.BuildError(f"a process has {_CHILDREN_MAX} other environments: call client.restart()")
-            installation = uv.install(bundle.environment, bundle.sender)
+            installation = uv.install(environment, sender)
             return _Child(installation, self._hello | extras, self._variables, self._relay)
         except uv.BuildError as error:
             message = f"the worker {self._hello.get('name')} cannot build this client's environment: {error}"
