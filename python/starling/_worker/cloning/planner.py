@@ -38,7 +38,6 @@ _OBJECTS_PER_CLOCK_READ: Final = 64
 _SIZE_SAMPLES: Final = 64
 _PLAN_BYTES_PER_OBJECT: Final = 150
 _LOCKS: Final = {type(make()): make for make in (threading.Lock, threading.RLock)}
-_NO_ITEMS: Final = Items([], [])
 
 
 def plan_clones(holder: list[Any], pieces: Sequence[Buffer], read_only: Iterable[Any], seconds: float) -> ClonePlan:
@@ -439,7 +438,7 @@ class _Planner:
         if holds_objects and not self._are_shared(items := value.ravel("K").tolist()):
             self._link(_set_element, number, enumerate(items), is_counted)
         if not value.flags.writeable:
-            self._last_steps.append(plan.update_step(number, lambda array, _: array.setflags(write=False), _NO_ITEMS))
+            self._last_steps.append(lambda clones, _: clones[number].setflags(write=False))
 
 
 _METHODS: Final[dict[type | Kind, Callable[[_Planner, int, Any, bool], None]]] = {
