@@ -11,8 +11,8 @@ import numpy as np
 from numpy.lib.array_utils import normalize_axis_tuple
 
 from starling._blocks.decline import require
-from starling._blocks.engine import lazy, library, passes, steps
-from starling._blocks.engine.lazy import Lazy, LazyList, Operation, as_block, sample_of
+from starling._blocks.engine import lazy, passes, steps
+from starling._blocks.engine.lazy import Lazy, LazyList, as_block
 
 
 def make_list(_: Any, *items: Any, typ: Any = None, constructor: Any = None) -> Any:
@@ -61,8 +61,7 @@ def _concatenate(blocks: list[Any], grid: tuple[int, ...]) -> Any:
     require(len(blocks) == math.prod(grid), "the grid does not match the blocks")
     require(all((it.dtype, it.ndim) == (first.dtype, len(grid)) for it in blocks), "the blocks differ in their types")
     if len(blocks) == 1:
-        library.load()
-        return Lazy(Operation.COPY, (first,), first.shape, sample_of(first).copy(), cost=0)
+        return lazy.borrow(first)
     lengths = [[blocks[at * math.prod(grid[axis + 1 :])].shape[axis] for at in range(n)] for axis, n in enumerate(grid)]
     require([it.shape for it in blocks] == list(itertools.product(*lengths)), "the blocks differ in their shapes")
     result = np.empty([sum(it) for it in lengths], first.dtype)
