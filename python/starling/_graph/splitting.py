@@ -34,7 +34,7 @@ def split_outputs(graph: TaskGraph, target: Target) -> None:
         for key, items in selected.items()
         if len(items) > 1
         and key not in graph.outputs
-        and _is_splittable(graph.nodes.get(key))
+        and is_splittable(graph.nodes.get(key))
         and not graph.saver.is_saved_whole(key)
     }
     graph.splits.update((key, parts) for key, parts in graph.retained.items() if parts is not None)
@@ -54,7 +54,7 @@ def selection_of(node: GraphNode) -> tuple[Key, Item] | None:
     return None
 
 
-def _is_splittable(node: GraphNode | None) -> bool:
+def is_splittable(node: GraphNode | None) -> bool:
     # A selection may become a part itself, and parts have no parts.
     return isinstance(node, TASK_CLASSES) and selection_of(node) is None
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from starling._dask_compat.exchange import bundle_of, writes_of
-from starling._dask_compat.graphs import TASK_CLASSES, Alias
+from starling._dask_compat.graphs import Alias
 from starling._graph.graph import Exchange, Item, Key, TaskGraph
-from starling._graph.splitting import selection_of
+from starling._graph.splitting import is_splittable
 from starling._graph.target import Target
 
 
@@ -31,7 +31,9 @@ def find_exchanges(graph: TaskGraph, target: Target) -> None:
         if writes and (retained := graph.retained.get(writes[0])) is not None:
             graph.exchanges[key] = Exchange(writes, retained)
             continue
-        if key in needed_whole or not all(write not in needed_whole and _can_split(graph, write) for write in writes):
+        if key in needed_whole or not all(
+            it not in needed_whole and is_splittable(graph.nodes.get(it)) for it in writes
+        ):
             continue
         parts: dict[Item, int] = {number: part for part, number in enumerate(sorted(numbers[key]))}
         graph.exchanges[key] = Exchange(writes, parts)
@@ -53,7 +55,3 @@ def _share_numbers(graph: TaskGraph, numbers: dict[Key, set[int]]) -> None:
                 larger += smaller
                 linked.update(dict.fromkeys(smaller, larger))
     numbers.update({key: numbers[members[0]] for key, members in linked.items()})
-
-
-def _can_split(graph: TaskGraph, key: Key) -> bool:
-    return isinstance(node := graph.nodes.get(key), TASK_CLASSES) and selection_of(node) is None
