@@ -22,8 +22,7 @@ from starling._blocks.engine.passes import Fold, Groups, force
 from starling._blocks.rules.partials import Stack, keep_lazy
 from starling._dask_compat.block_functions import find, helper_of, name_of, with_helpers
 
-_FOLDS: Final = {"len": Fold.SUM, "sum": Fold.SUM, "mean": Fold.SUM, "var": Fold.SUM, "std": Fold.SUM}
-_FOLDS.update(min=Fold.MIN, max=Fold.MAX)
+_FOLDS: Final = dict.fromkeys(("len", "sum", "mean", "var", "std"), Fold.SUM) | {"min": Fold.MIN, "max": Fold.MAX}
 _ENGINES: Final = ("flox", "numbagg", "numpy")
 _CODES_MIN: Final = 4096
 
