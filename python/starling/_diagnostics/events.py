@@ -45,11 +45,7 @@ def topics(session: Session) -> list[str]:
 
 def read(session: Session, topic: str) -> tuple[Event, ...]:
     """The last events of a topic, oldest first."""
-    events: list[Event] = []
-    after, last = 0, _last_event_number(session, topic)
-    while after < last and (page := _page_request(session, topic, after, waits=False).send_and_wait()):
-        events += _events_in(page)
-        after = page[-1][0]
+    events, _ = _read_after(session, topic, 0)
     return tuple(events[-_EVENTS_MAX:])
 
 
@@ -62,16 +58,23 @@ class EventReader:
 
     def read(self) -> list[tuple[str, Any]]:
         """The topics and messages since the last call, in order within each topic."""
-        session, found = self._session, []
-        for topic in topics(session):
-            after, last = self._after.get(topic, 0), _last_event_number(session, topic)
-            # A new scheduler restarts its count.
-            after = after if after <= last else 0
-            while after < last and (page := _page_request(session, topic, after, waits=False).send_and_wait()):
-                found += [(topic, message) for _, message in _events_in(page)]
-                after = page[-1][0]
-            self._after[topic] = after
+        found = []
+        for topic in topics(self._session):
+            events, self._after[topic] = _read_after(self._session, topic, self._after.get(topic, 0))
+            found += [(topic, message) for _, message in events]
         return found
+
+
+def _read_after(session: Session, topic: str, after: int) -> tuple[list[Event], int]:
+    """The events that follow the one with this number, and the number after which to continue."""
+    events: list[Event] = []
+    last = _last_event_number(session, topic)
+    # A new scheduler restarts its count.
+    after = after if after <= last else 0
+    while after < last and (page := _page_request(session, topic, after, waits=False).send_and_wait()):
+        events += _events_in(page)
+        after = page[-1][0]
+    return events, after
 
 
 def _last_event_number(session: Session, topic: str) -> int:
