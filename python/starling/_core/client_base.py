@@ -13,6 +13,7 @@ from starling._core.key_scope import KeyScope
 from starling._core.session import Session
 
 if TYPE_CHECKING:
+    from starling._diagnostics.events import Subscriptions
     from starling.cluster import Cluster
 
 
@@ -22,6 +23,7 @@ class ClientBase(event_loop.LoopOwner):
     id: str
     cluster: Cluster | None
     _session: Session
+    _subscriptions: Subscriptions
     _key_scope = KeyScope()
     _journal_hooks: JournalHooks = NO_JOURNAL
     _is_async = False

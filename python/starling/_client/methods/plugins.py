@@ -16,7 +16,6 @@ from starling._client import everywhere, scheduler_process
 from starling._core import plain_results
 from starling._core.client_base import ClientBase
 from starling._core.event_loop import awaitable
-from starling._diagnostics.events import Subscriptions
 from starling._protocol import call_format, serialization
 from starling.plugins import InstallPlugin, UploadDirectory, UploadFile, _host
 from starling.plugins.base import Callback, is_kind, observes_tasks
@@ -31,8 +30,6 @@ _SETUP_ATTEMPTS: Final = 3
 
 class PluginMethods(ClientBase):
     """The plugin methods of :class:`starling.Client`."""
-
-    _subscriptions: Subscriptions
 
     @awaitable
     def register_plugin(self, plugin: Any, name: str | None = None, idempotent: bool | None = None) -> Any:

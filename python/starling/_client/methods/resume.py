@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from starling._core import task_context
 from starling._core.client_base import ClientBase
 from starling._core.event_loop import awaitable
-from starling._diagnostics.events import Subscriptions
 from starling._protocol.event_format import JOURNAL_TOPIC
 from starling._resume.hooks import launcher
 from starling.local_cluster import LocalCluster
@@ -20,7 +19,6 @@ if TYPE_CHECKING:
 class ResumeMethods(ClientBase):
     """A mixin of :class:`starling.Client`."""
 
-    _subscriptions: Subscriptions
     _job: JournalRun | None = None
     """The resumable job, if the client has a journal."""
 
