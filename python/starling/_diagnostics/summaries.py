@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import threading
 from collections.abc import Mapping, Sequence
@@ -46,7 +45,7 @@ def _publish(session: Session, topic: str, summary: Mapping[str, Any]) -> None:
         return
     request = RpcRequest(session, "topic", {"request": {"log": {"topic": topic, "message": json.dumps(summary)}}})
     request.on_arrival = _pending.release
-    with contextlib.suppress(errors.StarlingError):
+    try:
         request.send()
-        return
-    _pending.release()
+    except errors.StarlingError:
+        _pending.release()

@@ -89,15 +89,14 @@ def uninstall(id: str) -> None:
     registration = state.current = state.registrations.pop(id, None)
     if registration is None:
         return
-    if registration.name not in state.plugins:
-        return registration.modules.close()
-    plugin = state.plugins.pop(registration.name)
-    _update_observers()
-    try:
-        _call(plugin, "teardown", registration.worker)
-    except Exception as error:
-        registration.error = error
-        _logger.exception("the teardown of the plugin %r has failed", registration.name)
+    if registration.name in state.plugins:
+        plugin = state.plugins.pop(registration.name)
+        _update_observers()
+        try:
+            _call(plugin, "teardown", registration.worker)
+        except Exception as error:
+            registration.error = error
+            _logger.exception("the teardown of the plugin %r has failed", registration.name)
     registration.modules.close()
 
 
