@@ -143,7 +143,7 @@ def kill_group_on_close(pipe: int) -> None:
 def open_pidfd(process: int) -> int:
     """Linux's `pidfd_open`. The descriptor is readable once the process has exited."""
     if (descriptor := int(libc.syscall(_SYS_PIDFD_OPEN, process, 0))) < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        raise last_error()
     return descriptor
 
 
