@@ -31,10 +31,11 @@ from starling._protocol.wire import Buffer
 from starling.future import Future
 
 ACTOR_PREFIX: Final = "starling.actor/"
-_RESERVED: Final = (ACTOR_PREFIX, shares.PREFIX)
+SHARE_PREFIX: Final = shares.PREFIX
+_RESERVED: Final = (ACTOR_PREFIX, SHARE_PREFIX)
 """The name prefixes of the internal datasets that keep named actors, and the futures in queues and variables, alive."""
 _DURABLE: Final = b'{"durable": true}'
-_DATASET_SHARES: Final = f"{shares.PREFIX}dataset-"
+_DATASET_SHARES: Final = f"{SHARE_PREFIX}dataset-"
 _SHARE_WAITS: Final = (0, 0.01, 0.03, 0.1, 0.3, 1.0)
 """The seconds before each attempt to open a dataset's share, which its publisher creates just after the dataset."""
 
