@@ -97,6 +97,7 @@ class TaskTable:
     """Given the needed fields: each task's function and arguments. It returns `as_partition` of `schema_of(fields)`."""
     description: str
     """For `explain`, so it must not contain credentials."""
+    expr: Expr
 
 
 class Translator:

@@ -40,10 +40,7 @@ class ObjectStrings(UnsupportedColumn):
     converted: Value
 
 
-@dataclass(frozen=True)
 class CsvTable(TaskTable):
-    expr: Expr
-
     def dask_call(self, block: int) -> tuple[Any, ...]:
         """The function and the arguments of Dask's own task for a block."""
         read = require_csv(self.expr)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
 from typing import Any, Final
 
 import numpy as np
@@ -52,9 +51,8 @@ _READ_OPTIONS: Final = {"dtype_backend", "dataset", "read", "open_file_options"}
 _Calls = Callable[[list[Field]], list[tuple[Any, ...]]]
 
 
-@dataclass(frozen=True)
 class ParquetTasks(TaskTable):
-    expr: Expr
+    """Parquet files that Dask's own reader reads."""
 
 
 def scan_by_tasks(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any, Final
 
 from starling._frames.convert import Field, MetaMismatch, to_arrow
@@ -22,9 +21,8 @@ _categories: Final[weakref.WeakKeyDictionary[Future, dict[str, Categories]]] = w
 """By a frame's first partition, whose lifetime bounds the entry."""
 
 
-@dataclass(frozen=True)
 class PersistedTable(TaskTable):
-    expr: Expr
+    """The partitions of a persisted frame."""
 
 
 def persisted_futures(expr: Expr) -> list[Future]:
