@@ -288,14 +288,13 @@ class Translator:
         partition: Value,
         *,
         filters: tuple[str, ...] = (),
-        is_costly: bool = False,
     ) -> Frame:
         """Registers a table, and returns a frame that scans it."""
         name = self.ctes.new_name("table")
         self.tables[name], self.sources[name] = table, expr._name
         frame = Frame(name, tuple(columns), filters, tuple(index), (SortKey(position),), origin=expr._name)
         frame = frame.partitioned(self.unknown_layout(expr) or partition, partition_bound(expr))
-        return self.select(frame, is_costly=is_costly)
+        return self.select(frame)
 
     def source_partition(self, frame: Frame) -> Value:
         """Each row's partition. For the rows of a scan it is that before Dask fuses any, which needs no optimizer."""
