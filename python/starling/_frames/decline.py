@@ -101,7 +101,7 @@ class Decline(Exception):
         super().__init__(self.reason.operation + self.reason.text)
 
 
-def require(condition: object, reason: Reason | str) -> None:
+def require(condition: object, reason: Reason | str | UnsupportedColumn) -> None:
     """Raises `Decline` unless the condition holds. `reason` names the unsupported feature."""
     if not condition:
         raise Decline(reason)

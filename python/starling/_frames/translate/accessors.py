@@ -10,7 +10,7 @@ from typing import Any, Final
 import numpy as np
 import pandas as pd
 
-from starling._frames.decline import Code, Decline, Reason, require
+from starling._frames.decline import Code, Reason, require
 from starling._frames.dtypes import FLOAT64, Kind, can_hold_missing, is_numpy, same_dtype
 from starling._frames.translate import sql
 from starling._frames.translate.column import Column, cast_to, dtype_in_pandas
@@ -123,8 +123,7 @@ def string_method(name: str, args: Sequence[Any], kwargs: Mapping[str, Any], col
 
 
 def _slice(column: Column, key: Any) -> str:
-    if not isinstance(key, slice) or key.step is not None:
-        raise Decline("this slice of strings")
+    require(isinstance(key, slice) and key.step is None, "this slice of strings")
     start, stop = key.start or 0, key.stop
     require(all(type(end) is int and 0 <= end < 2**31 for end in (start, stop or 0)), "this slice of strings")
     length = "" if stop is None else f", {max(stop - start, 0)}"

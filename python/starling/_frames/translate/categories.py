@@ -130,12 +130,12 @@ def assume_categories(translate: Translator, key: str, is_ordered: bool, has_str
     if key in found:
         return found[key]
     ruled_out = [item for item in Agreement if failures.has_disagreement(key, item)]
-    if Agreement.NONE in ruled_out:
-        raise Decline(
-            UnsupportedColumn(
-                Reason("unknown categories of this kind or number", Code.UNKNOWN_CATEGORIES), has_no_fallback=True
-            )
-        )
+    require(
+        Agreement.NONE not in ruled_out,
+        UnsupportedColumn(
+            Reason("unknown categories of this kind or number", Code.UNKNOWN_CATEGORIES), has_no_fallback=True
+        ),
+    )
     agreement = min(ruled_out, default=len(Agreement)) - 1 if has_strings else 0
     return Categories(provisional_dtype(key, is_ordered), Agreement(agreement))
 
@@ -184,9 +184,8 @@ class TableCategories:
 
         def mark(field: Field, column: Column) -> Value:
             if not (categories := self._cached.get(key := self._key(field))):
-                if boundaries is None and not translate.inspector.may_run_tasks:
-                    # If tasks take over in the background, they read the partitions of this plan.
-                    raise Decline(NEEDS_OPTIMIZER)
+                # If tasks take over in the background, they read the partitions of this plan.
+                require(boundaries is not None or translate.inspector.may_run_tasks, NEEDS_OPTIMIZER)
                 categories = assume_categories(translate, key, field.dtype.ordered)
                 translate.category_checks[column.sql] = CategoryColumn(key, table, field.name, categories, self._cache)
             return category_column(key, column.sql, categories, frame, partition, boundaries)
@@ -265,9 +264,8 @@ def _concatenate(
         key = f"partitions of {expr._name} with {mixed.key}, after {len(translate.findings.fully_matched)} checks"
         found = translate.findings.sources
         if key not in found:
-            if not partitions and mixed.boundaries is None:
-                # After the read, the optimizer would change the source, which tasks would then read again.
-                raise Decline(NEEDS_OPTIMIZER)
+            # After the read, the optimizer would change the source, which tasks would then read again.
+            require(partitions or mixed.boundaries is not None, NEEDS_OPTIMIZER)
             translate.category_checks[marker] = CategoryQuery(key, select, lambda it: set(it.column(0).to_pylist()))
             return replace(codes, sql=f"({codes.sql} /* {marker} */)")
         numbers = found[key]

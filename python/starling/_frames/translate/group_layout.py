@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from starling._dask_compat.expressions import GroupByBase, default_split_out, is_decomposable
-from starling._frames.decline import Decline, require, unsupported_layout
+from starling._frames.decline import require, unsupported_layout
 from starling._frames.dtypes import INT64
 from starling._frames.expressions import Expr, divisions_of, is_expr, operation_of, options_of, partition_bound, walk
 from starling._frames.translate.column import Column, Value, try_translate
@@ -158,8 +158,7 @@ def _split_out(translate: Translator, expr: Expr, inputs: int) -> int:
 
 def _shuffle_buckets(expr: Expr, rows: Frame, count: int) -> tuple[Value, int]:
     """The bucket number of each group, and the number of buckets."""
-    if uncertain_shuffles(expr):
-        raise Decline(SHUFFLES_AGAIN)
+    require(not uncertain_shuffles(expr), SHUFFLES_AGAIN)
     if not (expr._lower() if operation_of(expr) == "groupby.GroupbyAggregation" else expr).need_to_shuffle:
         return _input_partition(rows), rows.npartitions
     bucket_count = max(rows.npartitions // (expr.operand("split_every") or rows.npartitions), count)

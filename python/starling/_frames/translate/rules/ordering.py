@@ -9,7 +9,6 @@ from starling._dask_compat.expressions import Elemwise
 from starling._frames.checks import pandas_quirks
 from starling._frames.decline import (
     Code,
-    Decline,
     Reason,
     UnsupportedColumn,
     require,
@@ -111,9 +110,8 @@ def _head(translate: Translator, expr: Expr) -> Frame:
     if operation_of(source) in ("SortValues", "SetIndex") or (frame.partition is None and count in (1, -1)):
         return _limit(translate, expr, frame)
     has_sort = any(operation_of(item) in ("SortValues", "SetIndex") for item in walk([source]))
-    if has_sort and not translate.is_optimized:
-        # The optimizer may push the intermediate operations below the sort.
-        raise Decline(NEEDS_OPTIMIZER)
+    # The optimizer may push the intermediate operations below the sort.
+    require(translate.is_optimized or not has_sort, NEEDS_OPTIMIZER)
     require(frame.shuffle is Shuffle.GROUPS and count in (1, -1), "the head of a partition")
     if frame.partition and count == 1:
         frame = replace(frame, filters=(*frame.filters, f"({require_column(frame.partition).sql} = 0)"))
@@ -130,8 +128,10 @@ def _first_rows(translate: Translator, expr: Expr) -> Frame:
 
 @rule("NLargest", "NSmallest")
 def _extreme_rows(translate: Translator, expr: Expr) -> Frame:
-    if pandas_quirks.RANKS_BY_QUICKSORT:
-        raise Decline(unsupported_layout(Reason("the ties of nlargest and nsmallest before pandas 3", Code.TIES)))
+    require(
+        not pandas_quirks.RANKS_BY_QUICKSORT,
+        unsupported_layout(Reason("the ties of nlargest and nsmallest before pandas 3", Code.TIES)),
+    )
     translate.require_unchanged("ties of nlargest")
     frame = translate.select(translate.input(expr.frame))
     keys = _sort_keys(expr, frame, expr.operand("_columns"), operation_of(expr) == "NSmallest")

@@ -27,7 +27,6 @@ from starling._dask_compat.parquet_reads import (
 )
 from starling._frames.convert import ROW_BITS, Field, schema_of, to_arrow
 from starling._frames.decline import (
-    Decline,
     UnsupportedColumn,
     no_rule,
     require,
@@ -95,9 +94,8 @@ def scan_arrow_files(translate: Translator, origin: Expr, read: Expr, buckets: S
     """Scans a `read_parquet` that has a file system of pyarrow."""
     require(operation_of(read) == "ReadParquetPyarrowFS", no_rule(operation_of(read)))
     translate.require_unchanged("ReadParquetPyarrowFS")
-    if translate.may_move_filter_before(read):
-        # pyarrow then applies it, and treats missing values in its own way.
-        raise Decline(NEEDS_OPTIMIZER)
+    # pyarrow would apply such a filter, and treat missing values in its own way.
+    require(not translate.may_move_filter_before(read), NEEDS_OPTIMIZER)
     require(read.ndim == 2 and read.npartitions, "read_parquet of a series, or of no files")
     files, (first,) = arrow_files(read), arrow_reads(read, partitions=selected_partitions(read)[:1])
     # These partitions have other dtypes than `meta`, which follows the metadata of pandas.

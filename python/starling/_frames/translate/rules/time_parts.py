@@ -49,8 +49,10 @@ def check_float_parts(translate: Translator, root: Expr, names: set[str], shows_
         if (filters := _later_filters(translate, expr, frame, root, shows_partitions)) is None:
             continue
         check_id = f"floats of {expr._name} in {root._name}"
-        if check_id in translate.findings.fully_matched:
-            raise Decline(unsupported_layout("parts of times that are floats only in the partitions with NaT"))
+        require(
+            check_id not in translate.findings.fully_matched,
+            unsupported_layout("parts of times that are floats only in the partitions with NaT"),
+        )
         # Floats in one partition suffice if Dask concatenates some of its rows or groups with those of the others.
         kept = f"count(CASE WHEN {' AND '.join(['TRUE', *filters])} THEN {times.sql} END) AS kept"
         partition = require_column(translate.source_partition(frame)).sql
