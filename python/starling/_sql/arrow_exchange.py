@@ -97,7 +97,7 @@ class CsvFiles:
             raise ValueError(
                 f"the delimiter is {delimiter!r}: give one ASCII character, but no quote, space or newline"
             )
-        if numbers := list(filter(_is_number, nulls)):
+        if numbers := list(filter(is_number, nulls)):
             raise ValueError(f"the nulls {numbers} are numbers, which pandas matches in any spelling: leave them out")
         self.paths = [os.fspath(path) for path in paths]
         self.schema, self.delimiter, self.nulls = schema, delimiter, list(nulls)
@@ -283,7 +283,8 @@ def _describe_table(name: str, table: TemporaryTable, inputs: list[Task]) -> dic
     return {"locations": {"locations": locations_of(name, table), "options": table.options}}
 
 
-def _is_number(text: str) -> bool:
+def is_number(text: str) -> bool:
+    """True for a string that `CsvFiles` refuses among its `nulls`."""
     try:
         return not math.isnan(float(text))
     except ValueError:

@@ -80,7 +80,11 @@ def block_reader(read: CsvRead, columns: Collection[Any]) -> Callable[..., Any]:
         numbers = set(read.sample.select_dtypes("number").columns) if pandas_quirks.PARSES_CSV_SLOWLY else set()
         changes["dtype"] = dtypes | {label: _SKIPPED for label in skipped if label not in numbers}
         has_plain_dates = _DATE_OPTIONS.isdisjoint(options) and all(label in labels for label in dtypes)
-        dates = [it for it in dates if has_plain_dates and it not in dtypes and _is_naive_time(read.sample[it].dtype)]
+        dates = [
+            it
+            for it in dates
+            if has_plain_dates and it not in dtypes and pd.api.types.is_datetime64_dtype(read.sample[it].dtype)
+        ]
     if not skipped and not dates:
         return read.function
     return csv_task_function(read, functools.partial(parse_columns, read.reader, changes, skipped, dates))
@@ -107,10 +111,6 @@ def _can_narrow(read: CsvRead, labels: Sequence[Any]) -> bool:
         and all(label in labels for label in dates)
         and isinstance(read.sample.index, pd.RangeIndex)
     )
-
-
-def _is_naive_time(dtype: Any) -> bool:
-    return isinstance(dtype, np.dtype) and dtype.kind == "M"
 
 
 @PortableFunction

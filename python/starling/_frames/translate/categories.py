@@ -242,10 +242,9 @@ def concatenate_categories(
     def concatenate(value: Value) -> Value:
         if not isinstance(value, MixedCategories) or value.rows.relation != rows.relation:
             return value
-        try:
-            return _concatenate(translate, expr, rows, value, [item for item in needed if item.may_be_missing])
-        except Decline as decline:
-            return decline.unsupported
+        return try_translate(
+            partial(_concatenate, translate, expr, rows, value, [it for it in needed if it.may_be_missing])
+        )
 
     return list(map(concatenate, values))
 

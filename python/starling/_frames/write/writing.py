@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import copy
 import logging
 import os
 import shutil
@@ -268,6 +267,4 @@ def select_files(source: NumberedFiles | CsvFiles, numbers: list[int]) -> Number
     if isinstance(source, NumberedFiles):
         columns = {name: [values[number] for number in numbers] for name, values in (source.columns or {}).items()}
         return NumberedFiles(paths, numbers[0], columns)
-    source = copy.copy(source)
-    source.paths = paths
-    return source
+    return CsvFiles(paths, source.schema, source.delimiter, source.nulls)

@@ -32,7 +32,7 @@ from starling._frames.translate.column import Column
 from starling._frames.translate.frame import Frame
 from starling._frames.translate.translator import FileTable, Translator
 from starling._protocol.portable_functions import PortableFunction
-from starling._sql.arrow_exchange import CsvFiles
+from starling._sql.arrow_exchange import CsvFiles, is_number
 
 _OPTIONS: Final = {
     *("header", "sep", "delimiter", "dtype", "usecols", "parse_dates"),
@@ -103,16 +103,9 @@ def _require_nulls(read: CsvRead) -> list[str]:
     extra = read.options.get("na_values")
     extra = [] if extra is None else [extra] if isinstance(extra, str) else extra
     # pandas matches a number in any spelling.
-    is_supported = isinstance(extra, (list, tuple, set)) and all(type(it) is str and not _is_number(it) for it in extra)
+    is_supported = isinstance(extra, (list, tuple, set)) and all(type(it) is str and not is_number(it) for it in extra)
     require(is_supported, "these na_values")
     return sorted({*extra, *(csv_na_strings() if read.options.get("keep_default_na", True) else ())})
-
-
-def _is_number(text: str) -> bool:
-    try:
-        return not np.isnan(float(text))
-    except ValueError:
-        return False
 
 
 def _first_rows(path: str, delimiter: str, width: int) -> list[list[str]]:
@@ -154,10 +147,10 @@ def _without_literals(text: str) -> str:
     """Fails for a number or a boolean. If a block has only such values, Dask gives `7.0` for `007`."""
     refusal = f"CAST(CAST(concat({text}, ' is a literal among text') AS BIGINT) AS VARCHAR)"
     words = ", ".join(f"'{word}'" for word in _LITERALS)
-    is_number = (
+    is_literal = (
         f"CASE WHEN {text} < ':' THEN TRY_CAST(btrim({text}) AS DOUBLE) IS NOT NULL ELSE {text} IN ({words}) END"
     )
-    return f"(CASE WHEN {is_number} THEN {refusal} ELSE {text} END)"
+    return f"(CASE WHEN {is_literal} THEN {refusal} ELSE {text} END)"
 
 
 def _require_same_files(translate: Translator, read: CsvRead) -> None:
