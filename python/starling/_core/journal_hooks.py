@@ -55,7 +55,7 @@ class JournalHooks:
         """True if the error is that of a saved result, which a new attempt will compute instead."""
         return False
 
-    def write(self, wrapper: str, write: Callable[..., Any], args: Any, kwargs: Any) -> Any:
+    def call_writer(self, wrapper: str, write: Callable[..., Any], args: Any, kwargs: Any) -> Any:
         """Calls a writer of Dask or xarray. `wrapper` is from `_resume/hooks.py`."""
         return write(*args, **kwargs)
 

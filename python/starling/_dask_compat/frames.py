@@ -18,8 +18,6 @@ from starling._dask_compat.expressions import InternalsChanged, import_private, 
 from starling._protocol.portable_functions import PortableFunction
 
 ArrowDatasetEngine: Final = import_private("dask.dataframe.io.parquet.arrow", "ArrowDatasetEngine")
-AssignPartitioningIndex: Final = import_private("dask.dataframe.dask_expr._shuffle", "AssignPartitioningIndex")
-ParquetWriter: Final = import_private("dask.dataframe.io.parquet.core", "ToParquetFunctionWrapper")
 concat_partitions: Final = import_private("dask.dataframe.core", "_concat")
 partitioning_index: Final = import_private("dask.dataframe.shuffle", "partitioning_index")
 shuffle_group: Final = import_private("dask.dataframe.shuffle", "shuffle_group")

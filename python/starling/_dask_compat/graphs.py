@@ -16,7 +16,7 @@ from starling.errors import VersionMismatch
 if _problem := releases.why_unsupported():
     raise VersionMismatch(_problem)
 
-from dask._task_spec import Alias, DataNode, GraphNode, List, Task, TaskRef, convert_legacy_task
+from dask._task_spec import Alias, DataNode, GraphNode, List, Task, TaskRef
 
 from starling._dask_compat.lazy_tasks import TASK_CLASSES
 from starling._dask_compat.lowered import INLINE_BYTES_MAX, Graph, Lowered, lower_graph, map_keys
@@ -40,7 +40,6 @@ __all__ = [
     "Task",
     "TaskRef",
     "accepts_rename",
-    "convert_legacy_task",
     "dependents_of",
     "lower",
     "lower_collections",
@@ -51,18 +50,14 @@ __all__ = [
 
 def lower(dsk: Any, keys: Any) -> Lowered:
     """The tasks of what Dask gives to a scheduler. The keys keep their nesting, but may change."""
-    return _after_passes(lower_graph(dsk, keys) if isinstance(dsk, Mapping) else lower_expression(dsk, keys))
+    return lowering_passes.run(lower_graph(dsk, keys) if isinstance(dsk, Mapping) else lower_expression(dsk, keys))
 
 
 def lower_collections(collections: list[Any], optimize_graph: bool, finalize: bool) -> tuple[Lowered, list[Any]]:
     """One graph for all collections, with a flat list of keys for each: the key of its result if `finalize`, and
     otherwise those of its partitions. Also returns the collections that can be rebuilt from these partitions."""
     lowered, collections = _lower_collections(collections, optimize_graph, finalize)
-    return _after_passes(lowered), collections
-
-
-def _after_passes(lowered: Lowered) -> Lowered:
-    return lowered._replace(graph=lowering_passes.run(lowered.graph))
+    return lowering_passes.run(lowered), collections
 
 
 def accepts_rename(collection: Any) -> bool:

@@ -10,17 +10,17 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from starling._dask_compat.lowered import Graph
+    from starling._dask_compat.lowered import Lowered
 
 _passes: Final[dict[str, Callable[[], object]]] = {}
 
 
 def attach(name: str, is_active: Callable[[], object] = lambda: True) -> None:
-    """Adds a function from graph to graph, as `module:function` in this package. It is imported when it is needed."""
+    """Adds a function from `Lowered` to its new graph, as `module:function` in this package. It is imported lazily."""
     _passes[f"starling.{name}"] = is_active
 
 
-def run(graph: Graph) -> Graph:
+def run(lowered: Lowered) -> Lowered:
     for name, is_active in list(_passes.items()):
-        graph = pkgutil.resolve_name(name)(graph) if is_active() else graph
-    return graph
+        lowered = lowered._replace(graph=pkgutil.resolve_name(name)(lowered)) if is_active() else lowered
+    return lowered

@@ -46,6 +46,7 @@ _FRAMES: Final = "dask.dataframe.dask_expr"
 _NO_ENGINE: Final = "`compute` runs data frames as Python tasks, and not on the SQL engine"
 _OTHER_ORDER: Final = "Python tasks may order rows differently from the SQL engine"
 _DASK_FAULT: Final = "Python tasks give Dask's result where that differs from pandas and the SQL engine"
+_STALE_FILES: Final = "`to_parquet` with `partition_on` may double the rows of a random source if a worker is lost"
 _NO_P2P: Final = "the method `p2p` fails, so use `tasks`"
 _NO_DISK: Final = "the shuffle method `disk` is refused unless the cluster is a LocalCluster"
 _STAGES: Final = "data may move in several stages"
@@ -208,6 +209,17 @@ PATCHES: Final[dict[str, Patch]] = {
         "shuffles partitions by an exchange",
         "shuffles of data frames are slower",
         "self",
+    ),
+    # A write and its barrier must change together. If an array or a bag depends on them, Dask has fused them with other
+    # tasks before a pass runs.
+    "parquet_task": Patch(
+        f"{_FRAMES}.io.parquet:ToParquetData._task",
+        "lists the files of each attempt of a write with `partition_on`",
+        _STALE_FILES,
+        "self, name, index",
+    ),
+    "parquet_barrier": Patch(
+        f"{_FRAMES}.io.parquet:ToParquetBarrier._layer", "removes the files of earlier attempts", _STALE_FILES, "self"
     ),
     # The methods `p2p` and `disk` mean `tasks`. `p2p` imports Dask's own scheduler while a graph is built, and the
     # tasks of `disk` no longer say what they shuffle.

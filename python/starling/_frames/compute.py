@@ -34,7 +34,7 @@ from starling._frames.run.deferred import defer_plan, placeholders_of
 from starling._frames.run.execution import run_once
 from starling._frames.run.finishing import Remainder
 from starling._frames.run.handover import is_in_client, local_result
-from starling._frames.run.loop import Outcome, final_plan, logger, run_loop
+from starling._frames.run.loop import logger, make_plan, run_loop
 from starling._frames.run.separate_writes import plan_separate_writes
 from starling._frames.settings import engine_status
 from starling._frames.tasks.file_inspection import FileInspector
@@ -80,7 +80,7 @@ def compute(
             if settings.mode is Mode.COMPARE and not written_frames:
                 _compare(difference, results, compute_with_tasks(roots), roots)
         else:
-            results += compute_with_tasks(plan.written_roots)
+            results += compute_with_tasks(plan.original_roots)
     return results
 
 
@@ -156,7 +156,7 @@ def explain(collections: list[Any], client: Client | None) -> str:
         with contextlib.nullcontext() if client else self_checks.assuming_wrappers():
             roots, costs = [item.expr for item in collections], CostModel(read_settings().nbytes_min)
             inspector = FileInspector(None if client is None or client.asynchronous else client)
-            return describe(final_plan(PlanRequest(roots, costs, is_result=True, inspector=inspector)))
+            return describe(make_plan(PlanRequest(roots, costs, is_result=True, inspector=inspector)))
     except InternalsChanged as change:
         return f"Python: everything\n  reason: {change}"
 
@@ -192,13 +192,11 @@ def _run(
 ) -> list[Expr] | None:
     """Runs or defers the native fragments. Returns the remaining expressions, or None if tasks must run everything."""
 
-    def execute(plan: Plan) -> Outcome:
+    def execute(plan: Plan) -> Done | UseTasks:
         if obstacle := _find_obstacle(options):
             return UseTasks(plan, TasksReason.OPTIONS, obstacle)
-        outcome = Done(plan, _defer(client, plan, settings)) if is_deferred else run_once(client, plan)
-        if isinstance(outcome, Done):
-            return Done(plan, _check_remainder(outcome.roots, plan.request, is_deferred))
-        return outcome
+        roots = _defer(client, plan, settings) if is_deferred else run_once(client, plan).roots
+        return Done(plan, _check_remainder(roots, plan.request, is_deferred))
 
     outcome = run_loop(first, execute)
     _report(client, outcome, settings)
@@ -236,6 +234,8 @@ def _report_failure(plan: Plan, error: Exception, settings: Settings) -> None:
     # Dask's own `meta` is often wrong. A program notices that only if its functions run again.
     elif not (classify(error).kind is FailureKind.META_MISMATCH and plan.is_repeatable()):
         fallback.warn_failed(error)
+    # The traceback leads to the frames that hold the outcome. That cycle would keep the program's variables alive.
+    error.__traceback__ = None
 
 
 def _defer(client: Client, plan: Plan, settings: Settings) -> list[Expr]:

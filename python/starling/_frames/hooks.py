@@ -15,6 +15,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling._core import journal_hooks, task_context
+from starling._core.context_values import setting
 from starling._dask_compat import import_hooks, lowering_passes, patching, releases
 from starling._dask_compat.private_members import frame_class
 from starling._dask_compat.sort_samples import SampleSeed, keep_divisions
@@ -255,16 +256,11 @@ def _is_engine_enabled() -> bool:
     return read_settings().mode is not Mode.OFF
 
 
-@contextlib.contextmanager
-def _mark_planned(roots: Iterable[Any] = ()) -> Iterator[None]:
+def _mark_planned(roots: Iterable[Any] = ()) -> contextlib.AbstractContextManager[None]:
     from starling._dask_compat.meta_cache import MetaCache
     from starling._frames.expressions import walk
 
     metas = MetaCache()
     for expr in walk(roots):
         metas.remember(expr)
-    token = _metas.set(metas)
-    try:
-        yield
-    finally:
-        _metas.reset(token)
+    return setting(_metas, metas)

@@ -71,7 +71,7 @@ class ClientHooks(JournalHooks):
     def drop_unreadable(self, error: Exception) -> bool:
         return self._job.hits.drop_unreadable(error)
 
-    def write(self, wrapper: str, write: Callable[..., Any], args: Any, kwargs: Any) -> Any:
+    def call_writer(self, wrapper: str, write: Callable[..., Any], args: Any, kwargs: Any) -> Any:
         from starling._resume.dask_io.writer_context import WriterContext
 
         module, name = wrapper.split(".")

@@ -51,4 +51,4 @@ def _install() -> None:
 
 
 def _write(wrapper: str, write: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    return journal_hooks.of_program().write(wrapper, write, args, kwargs)
+    return journal_hooks.of_program().call_writer(wrapper, write, args, kwargs)

@@ -128,7 +128,7 @@ def _find_key(job: JournalRun, session: Session, roots: list[Any]) -> tuple[byte
                 hashed = digest(hasher.encode([type(expression), *operands], traits))
             else:
                 source = expression.lower_completely()
-                lowered = graphs.lower(source.__dask_graph__(), source.__dask_keys__())
+                lowered = graphs.lower(source, source.__dask_keys__())
                 describer = Describer(job, session, lowered.graph, {})
                 hashed = _fingerprint_graph(describer, list(flatten(lowered.keys)), traits)
                 hasher.has_user_code |= describer.hasher.has_user_code

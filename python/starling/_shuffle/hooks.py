@@ -8,20 +8,21 @@ import functools
 import inspect
 import math
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
+from starling._core.context_values import setting
 from starling._dask_compat import dask_array, import_hooks, lowering_passes, patching, releases
 from starling._shuffle import p2p
 
 if TYPE_CHECKING:
     from starling._shuffle.arrays.groups import GroupSelector
 
-_T = TypeVar("_T")
-
 _FRAME_PATCHES: Final = {
     "shuffle_layer": "tasks.shuffle_layer",
     "lower_sort": "divisions.share_divisions",
     "lower_set_partition": "divisions.share_divisions",
+    "parquet_task": "stale_files.write_task",
+    "parquet_barrier": "stale_files.barrier_layer",
 }
 """The wrapper of each patch of dask.dataframe."""
 
@@ -55,18 +56,8 @@ def _attach_to_frames(_: object) -> None:
     if releases.why_unsupported():
         return
     lowering_passes.attach("_shuffle.frames.hashing:hash_directly")
-    lowering_passes.attach("_shuffle.frames.stale_files:add_manifests")
     for key, wrapper in _FRAME_PATCHES.items():
         patching.attach_while(lambda: _has_clients, key, f"_shuffle.frames.{wrapper}")
-
-
-@contextlib.contextmanager
-def _set(variable: contextvars.ContextVar[_T], value: _T) -> Iterator[None]:
-    token = variable.set(value)
-    try:
-        yield
-    finally:
-        variable.reset(token)
 
 
 def _rechunk_in_one_stage(rechunk: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
@@ -78,7 +69,7 @@ def _rechunk_in_one_stage(rechunk: Callable[..., Any], /, *args: Any, **kwargs: 
     if not patching.find_problem("rechunk_stage"):
         # Dask adds stages to limit the number of tasks for pieces. An exchange has no such tasks.
         unlimited = call.arguments | {"threshold": math.inf}
-        with _set(_has_one_stage, True), contextlib.suppress(UnevenChunksError):
+        with setting(_has_one_stage, True), contextlib.suppress(UnevenChunksError):
             return rechunk(**unlimited)
     return rechunk(*call.args, **call.kwargs)
 
@@ -98,17 +89,17 @@ def _rechunk_stage(by_dask: Callable[..., Any], array: Any, chunks: Any) -> Any:
 
 def _index_array(getitem: Callable[..., Any], array: Any, index: Any) -> Any:
     if (selector := _selector.get()) is not None:
-        with _set(_selector, None):
+        with setting(_selector, None):
             if (group := selector.select(array, index)) is not None:
                 return group
     # To add an axis, Dask rewrites the tasks, which must then be its own.
     adds_axis = isinstance(index, tuple) and any(item is None for item in index)
-    with _set(_indexed, None if adds_axis else array):
+    with setting(_indexed, None if adds_axis else array):
         return getitem(array, index)
 
 
 def _shuffle_array(shuffle: Callable[..., Any], /, x: Any, *args: Any, **kwargs: Any) -> Any:
-    with _set(_indexed, x):
+    with setting(_indexed, x):
         return shuffle(x, *args, **kwargs)
 
 
@@ -130,7 +121,7 @@ def _iterate_groups(iterate: Callable[..., Iterator[Any]], groupby: Any) -> Iter
 
     groups, selector = iterate(groupby), GroupSelector(groupby)
     while True:
-        with _set(_selector, selector):
+        with setting(_selector, selector):
             group = next(groups, None)
         if group is None:
             return

@@ -20,6 +20,7 @@ from typing import Any, ClassVar, Final, NamedTuple, TypeVar
 from starling._clusters.deploy.devices import Devices, device_arguments
 from starling._clusters.deploy.remote_clusters import refuse_certificates
 from starling._clusters.spec.process import ProcessInterface
+from starling._core.context_values import setting
 from starling._core.durations import seconds
 from starling._core.event_loop import settle
 from starling._core.sizes import parse_bytes
@@ -259,11 +260,8 @@ class Job(ProcessInterface, abc.ABC):
 
     @classmethod
     def _create_in(cls: type[_Job], context: JobContext, scheduler: str, name: str, options: dict[str, Any]) -> _Job:
-        token = _context.set(context)
-        try:
+        with setting(_context, context):
             job = cls(scheduler, name=name, **options)
-        finally:
-            _context.reset(token)
         job._complete_script()
         return job
 

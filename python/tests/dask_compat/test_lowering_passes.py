@@ -35,12 +35,12 @@ def test_steps_are_replaced_layer_by_layer():
     [lambda it: it, lambda it: it.to_delayed(), dask.delayed(str)],
     ids=["as it is", "to_delayed", "as an argument"],
 )
-def test_a_partitioned_write_of_a_shuffle_gets_the_tasks_of_starling(client, tmp_path, wrap):
+def test_the_keys_of_a_shuffle_are_hashed_directly(client, tmp_path, wrap):
     write = dd.from_pandas(ROWS, 40).shuffle("k").to_parquet(tmp_path, partition_on="k", compute=False)
     lowered, _ = graphs.lower_collections([wrap(write)], optimize_graph=True, finalize=True)
     literals = (it for node in lowered.graph.values() for it in getattr(flatten_task(node), "literals", ()))
     names = {getattr(getattr(it, "func", it), "__name__", None) for it in literals if callable(it)}
-    assert names >= {"assign_targets", "write_partition", "_finish_write"}
+    assert "assign_targets" in names
     client.compute(wrap(write)).result()
     assert sorted(path.name for path in tmp_path.iterdir()) == ["k=0", "k=1"]
     assert sorted(pd.read_parquet(tmp_path).x) == list(ROWS.x)

@@ -9,7 +9,7 @@ import starling
 from starling._frames.explain.summary import summarize
 from starling._frames.plan.costs import CostModel
 from starling._frames.plan.nodes import PlanRequest
-from starling._frames.run.loop import final_plan
+from starling._frames.run.loop import make_plan
 from starling._frames.translate.step_names import step_name
 
 pytestmark = pytest.mark.full_program
@@ -57,7 +57,7 @@ def test_a_reason_names_the_step_and_the_remedy(rows):
 
 def test_the_summary_counts_steps_and_names_the_first_in_python(client, rows):
     def summary(lazy, obstacle=None):
-        return summarize(final_plan(PlanRequest([lazy.expr], CostModel(0), is_result=True)), obstacle)
+        return summarize(make_plan(PlanRequest([lazy.expr], CostModel(0), is_result=True)), obstacle)
 
     totals = rows.groupby("k").x.sum()
     assert summary(totals) == ("groupby(...).sum", 3, 3, None)

@@ -19,7 +19,7 @@ from starling._dask_compat.frames import csv_read
 from starling._frames.compute import outcomes
 from starling._frames.plan.costs import CostModel
 from starling._frames.plan.nodes import PlanRequest
-from starling._frames.run.loop import final_plan
+from starling._frames.run.loop import make_plan
 from starling._frames.tasks import csv_tasks
 from starling._protocol import serialization
 
@@ -166,7 +166,7 @@ def test_a_date_parser_of_pandas_2_gets_the_dates(tmp_path):
 
 def test_workers_of_protocol_10_can_read_blocks(tmp_path):
     total = dd.read_csv(write(tmp_path, HEADER + ROWS), parse_dates=["day"]).day.max()
-    table, *_ = final_plan(PlanRequest([total.expr], CostModel(0), is_result=True)).translator.tables.values()
+    table, *_ = make_plan(PlanRequest([total.expr], CostModel(0), is_result=True)).translator.tables.values()
     ((function, number, task, part),) = table.calls([field for field in table.fields if field.key == "day"])
     head, *buffers = serialization.dumps(function)
     partition = ReleasedUnpickler(io.BytesIO(head), buffers=buffers).load()(number, task(), part)

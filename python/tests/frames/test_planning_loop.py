@@ -9,13 +9,15 @@ import pandas as pd
 import pytest
 
 from starling._frames import compute
+from starling._frames.explain import fallback
+from starling._frames.plan import nodes
 from starling._frames.plan.costs import CostModel
 from starling._frames.plan.fragment import Fragment
 from starling._frames.plan.nodes import Plan, PlanRequest, TaskNode
-from starling._frames.plan.outcomes import Done, Replan, ReplanReason, TasksReason, UseTasks
-from starling._frames.run.loop import final_plan, run_loop
+from starling._frames.plan.outcomes import Done, PlanOutdated, ReplanReason, TasksReason, UseTasks
+from starling._frames.run.loop import make_plan, run_loop
 from starling._frames.translate.translator import Translator
-from starling.errors import ClusterLost
+from starling.errors import ClusterLost, NativeWarning
 
 pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 
@@ -41,7 +43,6 @@ PROGRAMS = {
     "labels of a join": lambda rows, _: [rows.merge(rows[["k"]], on="k", broadcast=False)],
     "a write": lambda rows, folder: [write(rows[rows.x > 1], folder / "a")],
     "a write of a join": lambda rows, folder: [write(rows.merge(rows[["k"]], on="k", broadcast=False), folder / "a")],
-    "a declined write": lambda rows, folder: [write(rows.merge(rows[["k"]]).groupby("s").sum(), folder / "a")],
     "two writes": lambda rows, folder: [write(rows[["x"]] + 1, folder / "a"), write(rows[["k"]] + 2, folder / "b")],
 }
 
@@ -62,7 +63,7 @@ def test_an_expression_is_translated_once(rows, tmp_path, monkeypatch, program):
 
 
 def test_a_step_that_stays_in_python_is_a_node(rows):
-    plan = final_plan(request_for(rows.groupby("k").x.sum().cumsum()))
+    plan = make_plan(request_for(rows.groupby("k").x.sum().cumsum()))
     assert [(type(node), type(node.expr).__name__) for node in plan.nodes.values()] == [
         (TaskNode, "CumSum"),
         (Fragment, "Sum"),
@@ -72,7 +73,9 @@ def test_a_step_that_stays_in_python_is_a_node(rows):
 def test_a_finding_leads_to_a_new_plan(rows):
     def execute(plan):
         plans.append(plan)
-        return Done(plan, []) if len(plans) == 2 else Replan(ReplanReason.DTYPES)
+        if len(plans) == 1:
+            raise PlanOutdated(ReplanReason.DTYPES)
+        return Done(plan, [])
 
     plans = []
     outcome = run_loop(Plan.empty(request_for(rows.x.sum())), execute)
@@ -93,6 +96,14 @@ def test_tasks_take_over_after_a_failure_unless_the_cluster_is_lost(rows):
     assert (outcome.reason, outcome.error) == (TasksReason.FAILED, error)
     with pytest.raises(ClusterLost):
         outcome_of(ClusterLost("gone"))
+
+
+def test_tasks_take_over_if_the_optimizer_fails_for_the_planner(rows, monkeypatch):
+    monkeypatch.setattr(nodes, "optimize_logical", lambda *_: 1 / 0)
+    monkeypatch.setattr(fallback, "_warned", set())
+    with pytest.warns(NativeWarning, match="ZeroDivisionError"):
+        assert len(rows.merge(rows[["k"]], on="k").compute()) == len(ROWS.merge(ROWS[["k"]]))
+    assert compute.outcomes == {"failed": 1}
 
 
 def test_a_plan_without_queries_is_not_executed(rows):

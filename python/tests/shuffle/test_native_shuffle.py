@@ -12,7 +12,7 @@ import pytest
 from frame_sources import edge_case_table
 from pandas.testing import assert_frame_equal
 
-from starling._dask_compat.graphs import Task, TaskRef
+from starling._dask_compat.graphs import Lowered, Task, TaskRef
 from starling._frames import shuffle
 from starling._frames.checks import self_checks
 from starling._protocol import serialization
@@ -125,7 +125,7 @@ def test_keys_are_hashed_as_by_dask(shape):
     for keys in (*([name] for name in names), names):
         lowered = rows.shuffle(keys, shuffle_method="tasks").expr.lower_completely()
         expr = next(it for it in lowered.walk() if type(it).__name__ == "AssignPartitioningIndex")
-        task = hashing.hash_directly(expr._layer())[expr._name, 0]
+        task = hashing.hash_directly(Lowered(expr._layer(), [], {}, []))[expr._name, 0]
         assert task.func is hashing.assign_targets
         actual = task({(expr.frame._name, 0): frame})
         assert_frame_equal(actual, expr.operation(frame, *expr.operands[1:]), check_exact=True)

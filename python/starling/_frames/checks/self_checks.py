@@ -16,6 +16,7 @@ from typing import Any, Final
 import dask.core
 import numpy as np
 
+from starling._core.context_values import setting
 from starling._dask_compat.expressions import PACKAGE
 from starling._dask_compat.expressions_known import SIGNATURES, installed_class, operation_name, signature_change
 from starling._frames.checks.probes import PROBES, WRAPPER_PROBES, Probe, render
@@ -60,22 +61,13 @@ def is_probing() -> bool:
 def assuming_wrappers() -> contextlib.AbstractContextManager[None]:
     """Skips the probes of patched methods, for planning without a client. The patches are active only while one is
     open."""
-    return _setting(_assumes_wrappers, True)
+    return setting(_assumes_wrappers, True)
 
 
 def postponing(names: list[str]) -> contextlib.AbstractContextManager[None]:
     """Assumes that the probes which have not run yet will pass, and appends them to `names`. The caller must run them
     before it relies on a translation."""
-    return _setting(_postponed, names)
-
-
-@contextlib.contextmanager
-def _setting(variable: ContextVar[Any], value: object) -> Iterator[None]:
-    token = variable.set(value)
-    try:
-        yield
-    finally:
-        variable.reset(token)
+    return setting(_postponed, names)
 
 
 class _MatchesWhileProbing(type):
@@ -94,7 +86,7 @@ def probing(name: str) -> Iterator[None]:
     ignore = ("ignore", None, _ProbeWarning, None, 0)
     filters.insert(0, ignore)
     try:
-        with _setting(_running, _running.get() | {name}), np.errstate(all="ignore"):
+        with setting(_running, _running.get() | {name}), np.errstate(all="ignore"):
             yield
     finally:
         # Another thread may have reset the filters.

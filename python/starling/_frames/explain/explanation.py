@@ -9,7 +9,7 @@ from starling._frames.decline import Reason
 from starling._frames.explain.advice import advice_for
 from starling._frames.expressions import Expr, operation_of, walk
 from starling._frames.plan.nodes import Plan
-from starling._frames.run.loop import final_plan
+from starling._frames.run.loop import make_plan
 from starling._frames.translate.sql import Statement
 from starling._frames.translate.step_names import step_name
 from starling._frames.translate.translator import FileTable, PythonTable
@@ -45,7 +45,7 @@ def describe(plan: Plan) -> str:
         lines += map(_create_table, shared)
         lines.append(textwrap.indent(f"{last.sql.rstrip()};", "    "))
     fields, request = plan.python_sources(set())
-    return printable("\n".join([*lines, describe(final_plan(request))] if fields else lines))
+    return printable("\n".join([*lines, describe(make_plan(request))] if fields else lines))
 
 
 def _create_table(statement: Statement) -> str:

@@ -83,7 +83,7 @@ class Plan:
         return self.request.roots
 
     @property
-    def written_roots(self) -> list[Expr]:
+    def original_roots(self) -> list[Expr]:
         """The roots as the program has written them."""
         return self.request.unoptimized_roots or self.roots
 

@@ -44,6 +44,7 @@ class Done(NamedTuple):
 
 
 class Replan(NamedTuple):
+    plan: Plan
     reason: ReplanReason
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from typing import Final
 
+from starling._dask_compat.expressions import Elemwise
 from starling._frames.checks.self_checks import postponing
 from starling._frames.decline import Code, Decline, Reason, no_rule, require
 from starling._frames.expressions import Expr, is_frame_expr, is_sampled, operation_of, partition_bound, pin_reads, walk
@@ -18,7 +19,7 @@ from starling._frames.translate.group_layout import (
     uncertain_shuffles,
 )
 from starling._frames.translate.python_steps import Evaluation
-from starling._frames.translate.translator import DEPENDS_ON_SAMPLE, NEEDS_OPTIMIZER, PythonTable
+from starling._frames.translate.translator import DEPENDS_ON_SAMPLE, NEEDS_OPTIMIZER, PythonTable, Translator
 from starling._frames.write.broadcast_writing import plan_broadcast_write
 from starling._frames.write.join_writing import JoinWritePlan, plan_join_write
 from starling._frames.write.writing import WritePlan, plan_write, write_target
@@ -55,27 +56,35 @@ def _choose_write(plan: Plan, root: Expr) -> None:
 
 
 def _plan_write(plan: Plan, root: Expr) -> WritePlan | JoinWritePlan:
-    translate, costs = plan.translator, plan.request.costs
-    (written,) = plan.written_roots
-    costs.check_size([written])
-    write_target(translate, root)
-    joins = [expr for expr in walk([root]) if operation_of(expr) == "Merge"]
-    if joins and not plan.request.is_optimized:
-        # The usual broadcast is declined without the optimizer.
-        if joins[-1].how in ("inner", "left") and partition_bound(joins[-1].right) == 1:
-            costs.check_broadcast_write(written)
-        raise PlanOutdated(ReplanReason.NEEDS_OPTIMIZER)
+    """Only the write of a join has optimized expressions."""
+    translate, costs, (original,) = plan.translator, plan.request.costs, plan.original_roots
 
-    def plan_files() -> WritePlan | JoinWritePlan:
-        if (origin := translate(root.frame).origin) not in [join._name for join in joins]:
-            costs.check_write(write := plan_write(translate, root), translate)
-            return write
-        if origin not in translate.broadcast_joins:
+    def plan_join() -> JoinWritePlan:
+        if translate(root.frame).origin not in translate.broadcast_joins:
             return plan_join_write(translate, root)
-        costs.check_broadcast_write(written)
+        costs.check_broadcast_write(original)
         return plan_broadcast_write(translate, root)
 
-    return translate.with_fallbacks(plan_files) if joins else plan_files()
+    if plan.request.is_optimized:
+        return translate.with_fallbacks(plan_join)
+    costs.check_size([root])
+    write_target(translate, root)
+    if (join := _join_before(translate, root.frame)) is None:
+        costs.check_write(write := plan_write(translate, root), translate)
+        return write
+    if join.how in ("inner", "left") and partition_bound(join.right) == 1:
+        # The usual broadcast is declined without the optimizer.
+        costs.check_broadcast_write(root)
+    raise PlanOutdated(ReplanReason.NEEDS_OPTIMIZER)
+
+
+def _join_before(translate: Translator, expr: Expr) -> Expr | None:
+    """The join whose rows the expression has. After the usual steps, that takes no translation."""
+    step = expr
+    while (isinstance(step, Elemwise) or operation_of(step) == "Filter") and step.dependencies():
+        step = step.dependencies()[0]
+    origin = step._name if operation_of(step) == "Merge" else translate(expr).origin
+    return next((it for it in walk([expr]) if it._name == origin and operation_of(it) == "Merge"), None)
 
 
 def _choose_fragments(plan: Plan) -> None:
@@ -140,7 +149,9 @@ class _Planner:
                     return
             raise Decline("too many steps that Python and the engine would share")
         except (Decline, RecursionError) as decline:
-            plan.nodes = {root._name: TaskNode(root, _reason_of(decline)) for root in plan.roots}
+            names = {root._name for root in plan.roots}
+            roots = [expr for expr in walk(plan.roots) if expr._name in names]
+            plan.nodes = {root._name: TaskNode(root, _reason_of(decline)) for root in reversed(roots)}
 
     def _choose_fragments(self) -> None:
         plan = self._plan

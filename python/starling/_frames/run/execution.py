@@ -13,7 +13,7 @@ from starling._frames.checks.self_checks import find_change
 from starling._frames.expressions import Expr, partition_bound
 from starling._frames.plan.fragment import Fragment
 from starling._frames.plan.nodes import Plan, PlanRequest
-from starling._frames.plan.outcomes import Done, PlanOutdated, Replan, ReplanReason, UseTasks
+from starling._frames.plan.outcomes import Done, PlanOutdated, ReplanReason, UseTasks
 from starling._frames.run.finishing import are_built_in
 from starling._frames.run.handover import FromEngine, ResultTables, ToEngine, ToEngineWithDtypes
 from starling._frames.run.loop import run_loop
@@ -37,8 +37,8 @@ _CHECKED_PARTITIONS_MAX: Final = 64
 """To check the dtypes of users' functions, the workers hold all partitions before the query starts."""
 
 
-def run_once(client: Client, plan: Plan) -> Done | Replan:
-    """Waits for the engine's part of a plan. Raises the error of a query that no other plan avoids."""
+def run_once(client: Client, plan: Plan) -> Done:
+    """Waits for the engine's part. Raises `PlanOutdated`, or the error of a query that no other plan avoids."""
     run = _PlanRun(client, plan)
     try:
         return Done(plan, run.run())
@@ -50,7 +50,7 @@ def run_once(client: Client, plan: Plan) -> Done | Replan:
         reason = find_remedy(client, plan, run.names, error)
     if reason is not ReplanReason.OTHER_CSV_READER:
         run.keep_reads()
-    return Replan(reason)
+    raise PlanOutdated(reason)
 
 
 class _PlanRun:

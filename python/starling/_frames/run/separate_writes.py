@@ -8,7 +8,7 @@ from dataclasses import replace
 from starling._frames.expressions import operation_of, walk
 from starling._frames.plan.costs import HEAVY_OPERATIONS
 from starling._frames.plan.nodes import Plan, PlanRequest
-from starling._frames.run.loop import final_plan
+from starling._frames.run.loop import make_plan
 from starling._frames.translate.python_steps import Findings
 from starling._frames.translate.translator import FileTable
 from starling._frames.write.writing import WritePlan
@@ -21,7 +21,7 @@ def plan_separate_writes(request: PlanRequest) -> list[Plan] | None:
         return None
     plans, folders, paths = list[Plan](), list[str](), list[str]()
     for root in request.roots:
-        plans.append(plan := final_plan(replace(request, roots=[root], is_result=True, findings=Findings())))
+        plans.append(plan := make_plan(replace(request, roots=[root], is_result=True, findings=Findings())))
         names = plan.write.statement.names if isinstance(plan.write, WritePlan) else plan.translator.tables
         tables = [table for name, table in plan.translator.tables.items() if name in names]
         if not plan.write or not all(isinstance(it, FileTable) for it in tables):

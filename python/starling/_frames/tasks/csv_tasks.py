@@ -18,9 +18,10 @@ from fsspec.implementations.local import LocalFileSystem
 from starling._dask_compat.expressions import InternalsChanged, Task
 from starling._dask_compat.frames import CsvRead, csv_read_of, csv_task_function, is_csv_function
 from starling._dask_compat.fused_tasks import replace_steps, with_call
-from starling._dask_compat.graphs import Graph
+from starling._dask_compat.graphs import Graph, Lowered
 from starling._frames.checks import pandas_quirks
 from starling._frames.checks.self_checks import find_signature_change
+from starling._frames.expressions import walk
 from starling._frames.tasks.file_inspection import CLIENT_FILES_MAX
 from starling._protocol.portable_functions import PortableFunction
 from starling._settings.native import Mode, read_settings
@@ -35,10 +36,14 @@ _DATE_OPTIONS: Final = frozenset(("date_parser", "dtype_backend"))
 """They affect dates, and `_parse_dates` lacks them."""
 
 
-def narrow_reads(graph: Graph) -> Graph:
-    """A lowering pass. With `compare`, Dask's tasks stay the reference."""
-    is_on = read_settings().mode in (Mode.ON, Mode.REQUIRE)
-    return replace_steps(graph, is_csv_function, _narrow_tasks) if is_on else graph
+def narrow_reads(lowered: Lowered) -> Graph:
+    """A lowering pass for the expression's own reads, and not those of delayed objects that it takes. With `compare`,
+    Dask's tasks stay the reference."""
+    if lowered.expression is None or read_settings().mode not in (Mode.ON, Mode.REQUIRE):
+        return lowered.graph
+    names = {expr._name for expr in walk([lowered.expression])}
+    own = {key: node for key, node in lowered.graph.items() if type(key) is tuple and key and key[0] in names}
+    return {**lowered.graph, **replace_steps(own, is_csv_function, _narrow_tasks)}
 
 
 def _narrow_tasks(tasks: list[Task]) -> list[Task] | None:

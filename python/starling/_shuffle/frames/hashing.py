@@ -9,10 +9,10 @@ import numpy as np
 import pandas as pd
 from dask.dataframe.utils import meta_nonempty
 
-from starling._dask_compat.expressions import is_missing
-from starling._dask_compat.frames import TARGETS, AssignPartitioningIndex, partitioning_index
+from starling._dask_compat.expressions import AssignPartitioningIndex, is_missing
+from starling._dask_compat.frames import TARGETS, partitioning_index
 from starling._dask_compat.fused_tasks import replace_steps, with_call
-from starling._dask_compat.graphs import Graph, Task
+from starling._dask_compat.graphs import Graph, Lowered, Task
 from starling._protocol.portable_functions import PortableFunction
 
 _PARTITIONS_MIN: Final = 32
@@ -20,10 +20,10 @@ _PARTITIONS_MIN: Final = 32
 _CHECK_COUNT: Final = 2**31 - 2
 
 
-def hash_directly(graph: Graph) -> Graph:
+def hash_directly(lowered: Lowered) -> Graph:
     """A lowering pass."""
     operation = None if is_missing(AssignPartitioningIndex) else getattr(AssignPartitioningIndex, "operation", None)
-    return replace_steps(graph, lambda function: function is operation, _replace_tasks)
+    return replace_steps(lowered.graph, lambda function: function is operation, _replace_tasks)
 
 
 def _replace_tasks(tasks: list[Task]) -> list[Task] | None:

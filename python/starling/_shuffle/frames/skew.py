@@ -20,7 +20,7 @@ from starling._frames.checks.self_checks import find_signature_change, operation
 from starling._frames.expressions import Expr, as_list, is_frame_expr, ndim_of, operation_of, walk
 from starling._protocol.portable_functions import PortableFunction
 from starling._shuffle.frames.parquet_slices import combine_slices, write_slice
-from starling._shuffle.frames.stale_files import manifest_folder, needs_manifests
+from starling._shuffle.frames.stale_files import manifest_folder
 from starling._shuffle.frames.tasks import Shuffle
 
 _ROW_WISE: Final = frozenset(
@@ -137,8 +137,9 @@ class Region:
                 folder = hidden_folder(expr.path, *key)
                 for file, rows in zip(files, keys[source], strict=True):
                     tasks[file] = Task(file, write_slice, expr.io_func, TaskRef(rows), folder, str(file[-1]))
-                manifests = manifest_folder(expr.io_func, expr._name) if needs_manifests(expr.io_func) else None
-                tasks[key] = Task(key, combine_slices, expr.io_func, partition, folder, manifests, *map(TaskRef, files))
+                tasks[key] = Task(
+                    key, combine_slices, expr.io_func, partition, folder, manifest_folder(expr), *map(TaskRef, files)
+                )
             else:
                 combine, options = concat_partitions, dict[str, Any]()
                 if operation_of_class(expr.kind) in _REDUCTIONS:

@@ -18,54 +18,44 @@ import os
 import posixpath
 import sys
 import uuid
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 import pandas as pd
 
-from starling._dask_compat.frames import ArrowDatasetEngine, ParquetWriter, hidden_folder
-from starling._dask_compat.fused_tasks import replace_steps, with_call
-from starling._dask_compat.graphs import Graph, Task, convert_legacy_task
+from starling._dask_compat import patching
+from starling._dask_compat.frames import ArrowDatasetEngine, hidden_folder
+from starling._dask_compat.graphs import Task, TaskRef
+from starling._frames.expressions import Expr
 from starling._protocol.portable_functions import PortableFunction
 
 _PROGRAM_TOKEN: Final = uuid.uuid4().hex
 """Another program may write other rows by an equal expression."""
 _NULL_NAME: Final = "__HIVE_DEFAULT_PARTITION__"
 _END_SUFFIX: Final = ".end"
-_BARRIER: Final = "toparquetbarrier-"
 
 
-def add_manifests(graph: Graph) -> Graph:
-    """A lowering pass. It replaces the tasks of a write only together with their barrier."""
-    for key in [key for key in graph if type(key) is tuple and key and str(key[0]).startswith(_BARRIER)]:
-        # The graph may have the barrier's result instead.
-        if writes := {name: graph[name] for name in graph[key].dependencies if type(name) is tuple and name in graph}:
-            graph = _with_manifests(graph, key, dict(sorted(writes.items())))
-    return graph
+def write_task(original: Callable[..., Any], expr: Expr, name: Any, index: int) -> Any:
+    """Wraps `ToParquetData._task`."""
+    if (folder := manifest_folder(expr)) is None:
+        return original(expr, name, index)
+    return Task(name, write_partition, expr.io_func, TaskRef((expr.frame._name, index)), index, folder)
 
 
-def _with_manifests(graph: Graph, barrier: Any, writes: Graph) -> Graph:
-    functions = []
-
-    def replace(tasks: list[Task]) -> list[Task]:
-        functions.append(write := tasks[0].func)
-        folder = manifest_folder(write, tasks[0].key[0])
-        return [with_call(task, write_partition, write, task.args[0], *task.args[1], folder) for task in tasks]
-
-    replaced = replace_steps(writes, needs_manifests, replace)
-    if not functions:
-        return graph
-    finish = functools.partial(_finish_write, functions[0].fs, functions[0].path)
-    return {**graph, **replaced, barrier: convert_legacy_task(barrier, (finish, list(writes), graph[barrier]), writes)}
+def barrier_layer(original: Callable[..., Any], expr: Expr) -> Any:
+    """Wraps `ToParquetBarrier._layer`."""
+    tasks, key = original(expr), (expr._name, 0)
+    if manifest_folder(expr) is None:
+        return tasks
+    return tasks | {key: (functools.partial(_finish_write, expr.fs, expr.path), expr.frame.__dask_keys__(), tasks[key])}
 
 
-def needs_manifests(function: Any) -> bool:
-    return type(function) is ParquetWriter and bool(function.partition_on) and function.engine is ArrowDatasetEngine
-
-
-def manifest_folder(write: Any, layer: str) -> str:
-    """It stays the same if `compute` starts over."""
-    return hidden_folder(write.path, _PROGRAM_TOKEN, os.getpid(), layer)
+def manifest_folder(expr: Expr) -> str | None:
+    """It stays the same if `compute` starts over. None if the write needs no manifests."""
+    is_patched = not (patching.find_problem("parquet_task") or patching.find_problem("parquet_barrier"))
+    if not (expr.partition_on and expr.engine is ArrowDatasetEngine and is_patched):
+        return None
+    return hidden_folder(expr.path, _PROGRAM_TOKEN, os.getpid(), expr._name)
 
 
 @PortableFunction
