@@ -504,8 +504,9 @@ class Client(
 
 
 open_clients.client_class = Client
-open_clients.listeners.extend(
-    (dask_config.update_overrides, resume_hooks.update, frame_hooks.update, shuffle_hooks.update)
+open_clients.listeners.extend((dask_config.update_overrides, frame_hooks.update))
+open_clients.installers.extend(
+    (dask_config.install_patches, resume_hooks.install, frame_hooks.install, shuffle_hooks.install)
 )
 startup_hooks.append(frame_hooks.prepare_engine)
 

@@ -20,6 +20,10 @@ client_class: type[Client]
 """`starling.client` registers its class here, for the lower layers that create clients."""
 listeners: Final[list[Callable[[Client | _Scheduler | None, bool], None]]] = []
 """Called after each change, with the scheduler that Dask should use, and whether any client is open."""
+installers: Final[list[Callable[[], None]]] = []
+"""Called after each change that leaves a client open. Each attaches the patches of a feature, once."""
+are_open = False
+"""True while any client is open. Patches have no effect otherwise."""
 
 current: Final[contextvars.ContextVar[Client | None]] = contextvars.ContextVar("current_client", default=None)
 """The client of the enclosing :func:`as_current`."""
@@ -157,12 +161,15 @@ def serve_tasks(has_distributed: bool) -> None:
 
 def _notify_listeners() -> None:
     """Sets the newest blocking default client as Dask's scheduler."""
+    global are_open
     with _lock:
         scheduler: Any = next((client for client in reversed(_defaults) if not client._is_async), _fallback)
         scheduler = _CURRENT_CLIENT if _current_blocks else scheduler
-        has_clients = bool(_clients)
+        are_open = bool(_clients)
         for listener in listeners:
-            listener(scheduler, has_clients)
+            listener(scheduler, are_open)
+        for install in installers if are_open else ():
+            install()
 
 
 class _Scheduler:

@@ -22,11 +22,9 @@ from starling._dask_compat.lazy_tasks import TASK_CLASSES
 from starling._dask_compat.lowered import INLINE_BYTES_MAX, Graph, Lowered, lower_graph, map_keys
 
 if releases.schedules_expressions():
-    from starling._dask_compat.lowering import lower_collections as _lower_collections
-    from starling._dask_compat.lowering import lower_expression
+    from starling._dask_compat import lowering
 else:
-    from starling._dask_compat.lowering_legacy import lower_collections as _lower_collections
-    from starling._dask_compat.lowering_legacy import lower_expression
+    from starling._dask_compat import lowering_legacy as lowering  # type: ignore[no-redef]
 
 __all__ = [
     "INLINE_BYTES_MAX",
@@ -50,13 +48,15 @@ __all__ = [
 
 def lower(dsk: Any, keys: Any) -> Lowered:
     """The tasks of what Dask gives to a scheduler. The keys keep their nesting, but may change."""
-    return lowering_passes.run(lower_graph(dsk, keys) if isinstance(dsk, Mapping) else lower_expression(dsk, keys))
+    return lowering_passes.run(
+        lower_graph(dsk, keys) if isinstance(dsk, Mapping) else lowering.lower_expression(dsk, keys)
+    )
 
 
 def lower_collections(collections: list[Any], optimize_graph: bool, finalize: bool) -> tuple[Lowered, list[Any]]:
     """One graph for all collections, with a flat list of keys for each: the key of its result if `finalize`, and
     otherwise those of its partitions. Also returns the collections that can be rebuilt from these partitions."""
-    lowered, collections = _lower_collections(collections, optimize_graph, finalize)
+    lowered, collections = lowering.lower_collections(collections, optimize_graph, finalize)
     return lowering_passes.run(lowered), collections
 
 

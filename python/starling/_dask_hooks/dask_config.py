@@ -42,12 +42,10 @@ def update_overrides(scheduler: Client | _Scheduler | None, has_clients: bool) -
         _overrides.update(_TASK_METHODS if has_clients else {})
         _overrides.update({} if scheduler is None else {"scheduler": getattr(scheduler, "_setting", scheduler)})
     import_hooks.after_import("dask", _apply_overrides)
-    if has_clients:
-        _install_patches()
 
 
 @functools.cache
-def _install_patches() -> None:
+def install_patches() -> None:
     """Wraps the functions, now or when their packages are imported."""
     patching.modify("named_schedulers", lambda schedulers: schedulers.setdefault("starling", _Scheduler()))
     patching.attach_all(allocations.WRAPPERS | entry_points.WRAPPERS | file_locks.WRAPPERS)

@@ -91,9 +91,8 @@ def rewrite(client: Client, collections: list[Any], options: Mapping[str, Any], 
         # The other modes may wait, or raise in released programs.
         settings = settings._replace(mode=Mode.ON)
     is_default, is_deferred = settings.mode is Mode.ON, settings.mode is not Mode.COMPARE and can_defer(client)
-    if is_default and not is_deferred and not (is_persisted and task_context.current_slot()):
-        return collections
-    if _is_unavailable(client, roots):
+    may_start = not is_default or is_deferred or (is_persisted and task_context.current_slot())
+    if not may_start or _is_unavailable(client, roots):
         return collections
     if not is_persisted:
         roots = list(map(in_one_partition, roots))

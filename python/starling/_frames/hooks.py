@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from starling._core import journal_hooks, task_context
+from starling._core import journal_hooks, open_clients, task_context
 from starling._core.context_values import setting
 from starling._dask_compat import import_hooks, lowering_passes, patching, releases
 from starling._dask_compat.private_members import frame_class
@@ -60,17 +60,12 @@ _last_choice: Final[ContextVar[_SchedulerChoice | None]] = ContextVar("last_choi
 """Passes the scheduler from `get_scheduler` to `optimize`, the two steps of `dask.compute`. They are patched instead of
 `compute` itself, which users may have imported by name."""
 
-_has_clients = False
 _sample_seed: Final = SampleSeed()
 
 
 def update(scheduler: object, has_clients: bool) -> None:
     """Listens to the open clients."""
-    global _has_clients
-    _has_clients = has_clients
     _sample_seed.set_fixed(has_clients)
-    if has_clients:
-        _install()
 
 
 def prepare_engine() -> None:
@@ -87,7 +82,7 @@ def prepare_engine() -> None:
 
 
 @functools.cache
-def _install() -> None:
+def install() -> None:
     import_hooks.after_import("dask.dataframe", _attach)
 
 
@@ -103,9 +98,10 @@ def _attach(_: types.ModuleType) -> None:
     lowering_passes.attach("_frames.tasks.csv_tasks:narrow_reads", _narrows_reads)
     patching.modify("quantile_seed", _attach_seed)
     patching.attach("lower_set_index", keep_divisions)
-    patching.attach_while(lambda: _has_clients, "tokenize_parquet", "_dask_compat.parquet_tokens.tokenize_parquet_read")
-    patching.attach("merge_labels", _merge)
-    patching.attach("merge_meta", _merge_meta)
+    patching.attach_while(
+        lambda: open_clients.are_open, "tokenize_parquet", "_dask_compat.parquet_tokens.tokenize_parquet_read"
+    )
+    patching.attach_all({"merge_labels": _merge, "merge_meta": _merge_meta}, lambda: open_clients.are_open)
     for key in ("blockwise_meta", "assign_meta", "reduction_meta"):
         patching.attach(key, _shared_meta)
 
@@ -115,16 +111,12 @@ def _shared_meta(by_dask: Callable[[Any], Any], expression: Any) -> Any:
 
 
 def _merge_meta(by_dask: Callable[[Any], Any], merge: Any) -> Any:
-    if not _has_clients:
-        return by_dask(merge)
     from starling._dask_compat.merge_meta import merge_meta
 
     return _shared_meta(functools.partial(merge_meta, by_dask), merge)
 
 
 def _merge(merge: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    if not _has_clients:
-        return merge(*args, **kwargs)
     from starling._dask_compat.merge_labels import merge_on_lists
 
     return merge_on_lists(merge, *args, **kwargs)
@@ -149,7 +141,7 @@ def _adjusts_tasks() -> bool:
     target, and calls the original method if that has changed."""
     from starling._frames.settings import engine_status
 
-    return _has_clients and not engine_status()
+    return open_clients.are_open and not engine_status()
 
 
 def _record_choice(

@@ -37,14 +37,8 @@ class _Launcher:
 launcher: Final = _Launcher()
 
 
-def update(scheduler: object, has_clients: bool) -> None:
-    """Listens to the open clients."""
-    if has_clients:
-        _install()
-
-
 @functools.cache
-def _install() -> None:
+def install() -> None:
     """Wraps the functions, now or when their packages are imported."""
     patching.attach_all({key: functools.partial(_write, wrapper) for key, wrapper in _WRAPPERS.items()})
     partitioned_writes.install()

@@ -10,6 +10,7 @@ import math
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
+from starling._core import open_clients
 from starling._core.context_values import setting
 from starling._dask_compat import dask_array, import_hooks, lowering_passes, patching, releases
 from starling._shuffle import p2p
@@ -32,23 +33,14 @@ _selector: Final[contextvars.ContextVar[GroupSelector | None]] = contextvars.Con
 """Set while xarray selects the next group of a `groupby`."""
 _has_one_stage: Final = contextvars.ContextVar("has_one_stage", default=False)
 """True while Dask rechunks without its threshold."""
-_has_clients = False
-
-
-def update(scheduler: object, has_clients: bool) -> None:
-    """Listens to the open clients."""
-    global _has_clients
-    _has_clients = has_clients
-    if has_clients:
-        _install()
 
 
 @functools.cache
-def _install() -> None:
+def install() -> None:
     """Wraps the functions, now or when their packages are imported."""
-    patching.attach_all(p2p.WRAPPERS | _WRAPPERS, lambda: _has_clients)
+    patching.attach_all(p2p.WRAPPERS | _WRAPPERS, lambda: open_clients.are_open)
     import_hooks.after_import("dask.dataframe", _attach_to_frames)
-    dask_array.replace_p2p_while(lambda: _has_clients)
+    dask_array.replace_p2p_while(lambda: open_clients.are_open)
 
 
 @functools.cache
@@ -57,7 +49,7 @@ def _attach_to_frames(_: object) -> None:
         return
     lowering_passes.attach("_shuffle.frames.hashing:hash_directly")
     for key, wrapper in _FRAME_PATCHES.items():
-        patching.attach_while(lambda: _has_clients, key, f"_shuffle.frames.{wrapper}")
+        patching.attach_while(lambda: open_clients.are_open, key, f"_shuffle.frames.{wrapper}")
 
 
 def _rechunk_in_one_stage(rechunk: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

@@ -19,7 +19,6 @@ import starling
 from starling._core import open_clients
 from starling._dask_compat.expressions import new_collection
 from starling._dask_compat.expressions_known import SIGNATURES
-from starling._frames import hooks as frame_hooks
 from starling._frames import settings
 from starling._frames.checks import pandas_quirks, self_checks
 from starling._frames.checks.probes import _FILE_PROBES, PROBES, WRAPPER_PROBES, render
@@ -189,7 +188,7 @@ def test_probes_expect_what_the_engine_computes(engine):
 
 
 def test_only_the_probes_of_wrappers_need_a_client(monkeypatch):
-    monkeypatch.setattr(frame_hooks, "_has_clients", False)
+    monkeypatch.setattr(open_clients, "are_open", False)
     failed = {name for name in APPLICABLE if self_checks._run_probe(name, PROBES[name])}
     # The seed is a default value of Dask, which only closing the client resets.
     assert failed | {"seeded sample"} == WRAPPER_PROBES.keys()

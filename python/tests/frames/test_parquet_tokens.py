@@ -8,9 +8,9 @@ import dask.dataframe as dd
 import pandas as pd
 import pytest
 
+from starling._core import open_clients
 from starling._dask_compat import parquet_tokens
 from starling._dask_compat.frames import ArrowDatasetEngine
-from starling._frames import hooks
 
 ROWS = pd.DataFrame({"k": [1, 2], "s": pd.array(["a", "b"], object)})
 
@@ -32,7 +32,7 @@ def describe(path, **options):
 def assert_as_dask(path, **options):
     found = describe(path, **options)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(hooks, "_has_clients", False)
+        patch.setattr(open_clients, "are_open", False)
         assert found == describe(path, **options)
 
 

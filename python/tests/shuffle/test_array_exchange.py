@@ -26,11 +26,11 @@ from submitted import on_submit
 from test_native_pickles import ReleasedUnpickler
 
 from starling import Client
+from starling._core import open_clients
 from starling._dask_compat import releases
 from starling._dask_compat.exchange import bundle_of, writes_of
 from starling._dask_compat.graphs import lower
 from starling._protocol import call_format, serialization
-from starling._shuffle import hooks
 from starling._shuffle.arrays import grid
 
 pytestmark = pytest.mark.usefixtures("client")
@@ -41,7 +41,7 @@ CAN_ADD_AXIS = releases.version_of("dask") >= (2026, 1)
 
 @contextlib.contextmanager
 def without_client() -> Iterator[None]:
-    with mock.patch.object(hooks, "_has_clients", False):
+    with mock.patch.object(open_clients, "are_open", False):
         yield
 
 

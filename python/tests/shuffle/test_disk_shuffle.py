@@ -7,7 +7,7 @@ import pandas as pd
 import pytest
 from pandas.testing import assert_frame_equal
 
-from starling._shuffle import hooks
+from starling._core import open_clients
 
 ROWS = pd.DataFrame({"key": [at * 7 % 20 for at in range(60)], "n": range(60)}, pd.RangeIndex(100, 160, name="row"))
 WAYS = pytest.mark.parametrize(("method", "setting"), [("disk", "tasks"), (None, "disk")])
@@ -40,7 +40,7 @@ def test_frames_get_the_rows_of_the_method_without_its_files(client, monkeypatch
         lazy = program(dd.from_pandas(ROWS, 4), method)
         assert not uses_files(lazy)
         found = sorted_rows(lazy, client)
-        monkeypatch.setattr(hooks, "_has_clients", False)
+        monkeypatch.setattr(open_clients, "are_open", False)
         assert uses_files(lazy)
         assert_frame_equal(found, sorted_rows(lazy, "sync"))
 
@@ -58,7 +58,7 @@ def test_bags_get_whole_groups_without_files(client, grouper, count, method, set
 
 
 def test_a_bag_that_was_grouped_before_the_client_warns(nodes, monkeypatch):
-    monkeypatch.setattr(hooks, "_has_clients", False)
+    monkeypatch.setattr(open_clients, "are_open", False)
     groups = db.from_sequence(range(4), npartitions=2).groupby(bool, shuffle="disk")
     nodes.start_worker("only")
     with nodes.client() as client, pytest.warns(RuntimeWarning, match="create the client first"):

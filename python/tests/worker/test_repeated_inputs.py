@@ -218,6 +218,17 @@ def kept_bytes():
 
 
 @pytest.mark.full_program
+def test_a_large_frame_is_kept_only_if_many_tasks_take_it():
+    with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
+        client.run(exec, "from starling._worker import input_cache; input_cache._COMPARING_SECONDS_PER_BYTE = 1")
+        labels = np.random.default_rng(0).permutation(50_000)
+        frame, kept = client.scatter(pd.DataFrame(np.ones((len(labels), 250)), labels)), []
+        for number in range(6):
+            assert client.submit(lambda rows, label: rows.loc[label].sum(), frame, number).result() == 250
+            kept.append(len(client.submit(kept_bytes, pure=False).result()))
+        assert (kept[1], kept[-1]) == (0, 1)
+
+
 def test_the_user_is_told_once_when_loading_dominates_and_what_is_kept_is_bounded(tmp_path):
     with (
         warnings.catch_warnings(record=True) as caught,

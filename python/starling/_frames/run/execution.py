@@ -56,8 +56,9 @@ def run_once(client: Client, plan: Plan) -> Done:
 class _PlanRun:
     def __init__(self, client: Client, plan: Plan) -> None:
         self._client, self._plan = client, plan
-        files = {name: item.source for name, item in plan.translator.tables.items() if isinstance(item, FileTable)}
-        self._tables: dict[str, Any] = files
+        self._tables: dict[str, Any] = {
+            name: item.source for name, item in plan.translator.tables.items() if isinstance(item, FileTable)
+        }
         self._readers_left: Counter[str] = Counter()
         self.names: set[str] = set()
         """The generated names in the statements of the fragments."""
