@@ -99,7 +99,6 @@ class _Server:
 
     def _fork(self, slot_socket: int, status_socket: int) -> bool:
         """True in the child."""
-        self._descriptors.add(status_socket)
         with warnings.catch_warnings():
             warnings.simplefilter("ignore", DeprecationWarning)
             try:
@@ -109,14 +108,14 @@ class _Server:
         if child == 0:
             os.setpgid(0, 0)
             self._node.close()
-            for descriptor in self._descriptors:
+            for descriptor in (*self._descriptors, status_socket):
                 os.close(descriptor)
             return True
         os.close(slot_socket)
         if child < 0:
-            self._descriptors.remove(status_socket)
             os.close(status_socket)
             return False
+        self._descriptors.add(status_socket)
         os.setpgid(child, child)
         self._when_readable(_os.open_pidfd(child), lambda: self._report_exit(child, status_socket))
         _send(status_socket, child)
