@@ -35,6 +35,8 @@ _MEMORY_DIVISOR: Final = 4
 _PLANNING_SHARE: Final = 0.25
 _PLANNING_SECONDS_MIN: Final = 0.01
 _COMPARING_SECONDS_PER_BYTE: Final = 1e-9
+_SMALL_BYTES: Final = 2 * 1024 * 1024
+"""Comparing so many costs less than the rest of planning."""
 _FEW_LOADS_MAX: Final = 3
 _SPEEDUP_MIN: Final = 2
 _UNSEARCHED_USES_MAX: Final = 4
@@ -153,7 +155,7 @@ def _record(number: int, seconds: float | None) -> _Entry:
 def _should_plan(entry: _Entry, pieces: Sequence[Buffer]) -> bool:
     if entry.loads > 1:
         # Planning compares all buffers. A large partition that is split or sliced a few times would never repay that.
-        is_affordable = entry.load_seconds > _COMPARING_SECONDS_PER_BYTE * wire.nbytes(pieces)
+        is_affordable = entry.load_seconds > _COMPARING_SECONDS_PER_BYTE * (wire.nbytes(pieces) - _SMALL_BYTES)
         return entry.load_seconds > entry.plan_after and (is_affordable or entry.loads > _FEW_LOADS_MAX)
     # An input may be used only once. But if its own code takes far longer than unpickling can, a copy costs little.
     return entry.load_seconds > 0.05 + 200e-9 * len(pieces[0]) + 10e-9 * wire.nbytes(pieces)
