@@ -23,7 +23,7 @@ listeners: Final[list[Callable[[Client | _Scheduler | None, bool], None]]] = []
 installers: Final[list[Callable[[], None]]] = []
 """Called after each change that leaves a client open. Each attaches the patches of a feature, once."""
 are_open = False
-"""True while any client is open. Patches have no effect otherwise."""
+"""True while any client is open, and in a process that runs tasks. Patches have no effect otherwise."""
 
 current: Final[contextvars.ContextVar[Client | None]] = contextvars.ContextVar("current_client", default=None)
 """The client of the enclosing :func:`as_current`."""
@@ -155,21 +155,23 @@ def serve_tasks(has_distributed: bool) -> None:
     itself."""
     global _fallback
     _fallback = TASKS_SCHEDULER if has_distributed else None
-    for listener in listeners:
-        listener(_fallback, True)
+    _announce(_fallback, has_clients=True)
 
 
 def _notify_listeners() -> None:
     """Sets the newest blocking default client as Dask's scheduler."""
-    global are_open
     with _lock:
         scheduler: Any = next((client for client in reversed(_defaults) if not client._is_async), _fallback)
-        scheduler = _CURRENT_CLIENT if _current_blocks else scheduler
-        are_open = bool(_clients)
-        for listener in listeners:
-            listener(scheduler, are_open)
-        for install in installers if are_open else ():
-            install()
+        _announce(_CURRENT_CLIENT if _current_blocks else scheduler, has_clients=bool(_clients))
+
+
+def _announce(scheduler: Client | _Scheduler | None, has_clients: bool) -> None:
+    global are_open
+    are_open = has_clients
+    for listener in listeners:
+        listener(scheduler, has_clients)
+    for install in installers if has_clients else ():
+        install()
 
 
 class _Scheduler:

@@ -55,7 +55,8 @@ WRITERS = {
     "renamed file": "Path(f'out/{item}.tmp').write_text(value); os.replace(f'out/{item}.tmp', f'out/{item}.done')",
     "new folder": "os.makedirs(f'plots/{item}'); Path(f'plots/{item}/plot').write_text(value * 20_000)",
     "row": "with open(RESULTS, 'a') as file: print(item, value, file=file)",
-    "compressed row": "with gzip.open('log.gz', 'at') as file: print(item, value, file=file)",
+    # In text mode a row takes two writes, between which another thread's could corrupt the file in any run.
+    "compressed row": "with gzip.open('log.gz', 'ab') as file: file.write(f'{item} {value}\\n'.encode())",
     "copied folder": "shutil.copytree('extra', f'copies/{item}')",
     "archive": "with zipfile.ZipFile(f'out/{item}.zip', 'a') as file: file.writestr(zipfile.ZipInfo('v'), value)",
     "counter": "(path := Path('counts', str(item))).write_text(str(int(path.read_text()) + 1))",
