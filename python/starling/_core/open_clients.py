@@ -162,7 +162,8 @@ def _notify_listeners() -> None:
     """Sets the newest blocking default client as Dask's scheduler."""
     with _lock:
         scheduler: Any = next((client for client in reversed(_defaults) if not client._is_async), _fallback)
-        _announce(_CURRENT_CLIENT if _current_blocks else scheduler, has_clients=bool(_clients))
+        scheduler = _CURRENT_CLIENT if _current_blocks else scheduler
+        _announce(scheduler, has_clients=bool(_clients))
 
 
 def _announce(scheduler: Client | _Scheduler | None, has_clients: bool) -> None:

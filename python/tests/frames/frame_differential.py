@@ -38,9 +38,9 @@ from frame_programs import PANDAS, Generator, Program, evaluate
 from frame_sources import Sources, make_layouts, make_sources
 
 import starling
+from starling._frames import compute as frames_compute
 from starling._frames.compute import outcomes
 from starling._frames.explain.explanation import describe
-from starling._frames.run import loop
 
 MODES = {
     "require": {"starling.native": "require", "starling.native-min-size": 0},
@@ -187,16 +187,10 @@ class Trial:
 
     def is_wholly_native(self) -> bool:
         """`explain` shows the first plan. A later one, made after an assumption has failed, may leave more to tasks."""
-        plans, replan = [], loop._replan
-
-        def record(*args: Any) -> Any:
-            plans.append(replan(*args))
-            return plans[-1]
-
-        with mock.patch.object(loop, "_replan", record):
+        with mock.patch.object(frames_compute, "_report", wraps=frames_compute._report) as report:
             self.observe(compute, self.values[-1], self.engine)
         with dask.config.set(self.engine):
-            plan = describe(plans[-1]) if plans else starling.explain(self.values[-1])
+            plan = describe(report.call_args.args[1].plan) if report.called else starling.explain(self.values[-1])
         by_python = {line for line in plan.splitlines() if line.startswith("Python:")}
         return "engine:" in plan and by_python <= {"Python: from_pandas", "Python: from_pandas, [columns]"}
 
