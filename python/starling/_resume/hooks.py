@@ -1,5 +1,8 @@
-"""What every program imports of this package: the launcher's job, and the patches of the writers of Dask and xarray
-that delete or append, so that a resumed job can repeat them. Without a journal, the wrappers only call the writers."""
+"""Patches the writers of Dask and xarray that delete or append, so that a resumed job can repeat them.
+
+Without a journal, the wrappers only call the writers. Every client imports this module, so the launcher leaves its job
+here too.
+"""
 
 from __future__ import annotations
 

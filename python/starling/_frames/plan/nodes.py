@@ -1,4 +1,4 @@
-"""A plan: for each step of a computation that no query contains, a node that says who computes it."""
+"""A plan, whose nodes are the queries, the write and the Python steps of a computation."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ _USER_FUNCTIONS: Final = Reason("futures of rows that come from the program's fu
 
 
 def choose_nodes(plan: Plan) -> None:
-    """Fills an empty plan, with one translator. Raises `PlanOutdated` if that takes another."""
+    """Fills an empty plan. Raises `PlanOutdated` if the expressions must be optimized or translated anew."""
     request, findings = plan.request, plan.request.findings
     is_write = request.is_result and [operation_of(root) for root in plan.roots] == ["ToParquet"]
     with postponing(plan.postponed_checks) if request.is_optimistic else contextlib.nullcontext():
@@ -56,7 +56,7 @@ def _choose_write(plan: Plan, root: Expr) -> None:
 
 
 def _plan_write(plan: Plan, root: Expr) -> WritePlan | JoinWritePlan:
-    """Only the write of a join has optimized expressions."""
+    """A join is written from optimized expressions, and anything else from the original ones."""
     translate, costs, (original,) = plan.translator, plan.request.costs, plan.original_roots
 
     def plan_join() -> JoinWritePlan:
@@ -79,7 +79,7 @@ def _plan_write(plan: Plan, root: Expr) -> WritePlan | JoinWritePlan:
 
 
 def _join_before(translate: Translator, expr: Expr) -> Expr | None:
-    """The join whose rows the expression has. After the usual steps, that takes no translation."""
+    """The join that the expression's rows come from. Only row-wise steps are skipped without a translation."""
     step = expr
     while (isinstance(step, Elemwise) or operation_of(step) == "Filter") and step.dependencies():
         step = step.dependencies()[0]

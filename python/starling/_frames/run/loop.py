@@ -15,19 +15,19 @@ from starling.errors import ClusterLost, FutureCancelledError
 
 logger: Final = logging.getLogger("starling.native")
 
-_BEFORE_QUERIES: Final = (ReplanReason.NEEDS_OPTIMIZER, ReplanReason.WRITE_DECLINED, ReplanReason.SELF_CHECK)
-"""After these, a plan without queries counts as declined."""
+_UNRELATED_TO_DATA: Final = (ReplanReason.NEEDS_OPTIMIZER, ReplanReason.WRITE_DECLINED, ReplanReason.SELF_CHECK)
+"""These say nothing about the data. If the next plan has no queries, the computation counts as declined."""
 
 
 def run_loop(plan: Plan, execute: Callable[[Plan], Done | UseTasks]) -> Done | UseTasks:
     """Begins with this plan, which may be empty. `execute` gets each plan that uses the engine, and may raise
-    `PlanOutdated`. The exceptions that leave the loop are those after which tasks cannot take over."""
+    `PlanOutdated`. An exception leaves the loop only if tasks cannot take over."""
     finding = reason = None
     try:
         while isinstance(outcome := _attempt(plan, reason, execute), Replan):
             plan, reason = outcome
             logger.debug("the computation is planned again, since %s", reason.value)
-            finding = finding if reason in _BEFORE_QUERIES else reason
+            finding = finding if reason in _UNRELATED_TO_DATA else reason
     finally:
         plan.request.findings.partitions.clear()
     if finding and isinstance(outcome, UseTasks) and outcome.reason is TasksReason.DECLINED:
@@ -46,8 +46,9 @@ def make_plan(request: PlanRequest) -> Plan:
 def _attempt(
     plan: Plan, reason: ReplanReason | None, execute: Callable[[Plan], Done | UseTasks]
 ) -> Done | Replan | UseTasks:
-    """`reason` says why the plan has to be replaced first. A translation has both readers of CSV."""
+    """`reason` is that of the previous attempt, if there was one. This attempt then makes a new plan."""
     try:
+        # A plan has both readers of CSV, so it can run again with the other one.
         if reason not in (None, ReplanReason.OTHER_CSV_READER):
             needs_optimizer = reason in (ReplanReason.NEEDS_OPTIMIZER, ReplanReason.SHUFFLED_GROUPS)
             plan.postponed_checks.clear()
