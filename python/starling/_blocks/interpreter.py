@@ -13,6 +13,7 @@ import numpy as np
 
 from starling._blocks import checks
 from starling._blocks.chunks.fetching import task_fetcher
+from starling._blocks.comparison import OriginalCall, difference
 from starling._blocks.decline import Declined
 from starling._blocks.engine.lazy import Lazy, Partial
 from starling._blocks.engine.passes import can_report_errors, force
@@ -108,7 +109,9 @@ class _Interpreter:
         result = rule.replace(function, *args, **kwargs)
         if self._compares and rule is not WRITE:
             result, expected = force(result), _call_original(function, args, kwargs)
-            if problem := checks.difference(result, expected, rule, list(map(force, args))):
+            keywords = {name: force(value) for name, value in kwargs.items()}
+            call = OriginalCall(function, list(map(force, args)), keywords)
+            if problem := difference(result, expected, rule.rounding, call):
                 raise NativeError(f"the native form of {name_of(function) or function} differs: {problem}")
         return result
 

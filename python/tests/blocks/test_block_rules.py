@@ -441,10 +441,9 @@ def test_each_rule_with_an_example_takes_it():
     for name in sorted(names):
         function, rule = table.find(name), table.RULES[name]
         args, kwargs = rule.example(function, checks.example_block())
-        assert (
-            checks.difference(force(rule.replace(function, *args, **kwargs)), function(*args, **kwargs), rule, args)
-            is None
-        )
+        ours = force(rule.replace(function, *args, **kwargs))
+        original = checks.OriginalCall(function, args, kwargs)
+        assert checks.difference(ours, function(*args, **kwargs), rule.rounding, original) is None
 
 
 def test_a_rule_that_fails_its_check_warns_and_leaves_the_call_to_the_original(monkeypatch):

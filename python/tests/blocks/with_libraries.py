@@ -79,7 +79,8 @@ def test_the_rule_of_flox_takes_its_example():
     rule = RULES["flox.chunk_reduce"]
     args, kwargs = rule.example(flox.core.chunk_reduce, checks.example_block())
     ours = checks.force(rule.replace(flox.core.chunk_reduce, *args, **kwargs))
-    assert checks.difference(ours, flox.core.chunk_reduce(*args, **kwargs), rule, args) is None
+    original = checks.OriginalCall(flox.core.chunk_reduce, args, kwargs)
+    assert checks.difference(ours, flox.core.chunk_reduce(*args, **kwargs), rule.rounding, original) is None
 
 
 def test_labels_that_are_codes_give_what_their_factorization_gives():

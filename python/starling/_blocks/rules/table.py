@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
+from starling._blocks.comparison import Rounding
 from starling._blocks.rules import elementwise, groups, layout, least_squares, partials, quantiles, reductions, storage
 from starling._dask_compat.block_functions import UFUNC, find, is_toolz, name_of
 
@@ -23,8 +24,7 @@ class Rule(NamedTuple):
     replace: Callable[..., Any]
     example: Example | None
     """`None` for a rule that only calls others, or whose function needs a store or compiles itself."""
-    is_exact: bool = True
-    """False if it sums floats in another order."""
+    rounding: Rounding = Rounding.EXACT
     is_for_any_size: bool = False
 
 
@@ -70,11 +70,11 @@ def _quantiles(function: Any, x: Any) -> Any:
 _READ: Final = Rule(storage.read, None, is_for_any_size=True)
 _LIST: Final = Rule(layout.make_list, None, is_for_any_size=True)
 WRITE: Final = Rule(storage.write, None)
-COMPOSED: Final = Rule(partials.concatenate_and_reduce, None, False)
+COMPOSED: Final = Rule(partials.concatenate_and_reduce, None, Rounding.REDUCTION)
 
 RULES: Final[dict[str | None, Rule]] = {
     **{f"operator.{name}": Rule(elementwise.operator, _operands) for name in elementwise.OPERATORS},
-    **dict.fromkeys(reductions.FOLDS, Rule(reductions.reduce, lambda _, x: _call(x, **_ALONG), False)),
+    **dict.fromkeys(reductions.FOLDS, Rule(reductions.reduce, lambda _, x: _call(x, **_ALONG), Rounding.REDUCTION)),
     **dict.fromkeys(("dask.getter", "dask.getter_inline", "dask.getter_nofancy"), _READ),
     **dict.fromkeys(("dask.identity_cast", "dask.to_container"), _LIST),
     **dict.fromkeys(("numpy.cumsum", "numpy.nancumsum"), Rule(reductions.cumsum, lambda _, x: _call(np.tile(x, 9), 0))),
@@ -83,24 +83,24 @@ RULES: Final[dict[str | None, Rule]] = {
     UFUNC: Rule(elementwise.ufunc, _operands),
     "dask.arg_chunk": Rule(reductions.arg_chunk, lambda _, x: _call(np.max, np.argmax, x, (1,), 10)),
     "dask.astype": Rule(elementwise.astype, lambda _, x: _call(x, astype_dtype="f8")),
-    "dask.chunk_einsum": Rule(reductions.einsum, _weighting, False),
+    "dask.chunk_einsum": Rule(reductions.einsum, _weighting, Rounding.WEIGHTED_SUM),
     "dask.concatenate_axes": Rule(layout.concatenate_axes, lambda _, x: _call([[x]], (0, 2))),
     "dask.concatenate_shaped": Rule(layout.concatenate_shaped, lambda _, x: _call([x, x[:, 1:]], (1, 2, 1))),
     "dask.custom_nanquantile": Rule(quantiles.dask_nanquantile, _quantiles),
     "dask.getitem": Rule(layout.getitem, lambda _, x: _call(x, (1, None, slice(1, 3)))),
-    "dask.inner_apply_along_axis": Rule(least_squares.polyfit, _fitting, False),
+    "dask.inner_apply_along_axis": Rule(least_squares.polyfit, _fitting, Rounding.FIT),
     "dask.load_store_chunk": WRITE,
-    "dask.mean_agg": Rule(partials.mean_agg, _means, False),
-    "dask.mean_combine": Rule(partials.mean_combine, _means, False),
-    "dask.mean_chunk": Rule(reductions.mean_chunk, _skipping, False),
-    "dask.moment_chunk": Rule(reductions.moment_chunk, _skipping, False),
+    "dask.mean_agg": Rule(partials.mean_agg, _means, Rounding.REDUCTION),
+    "dask.mean_combine": Rule(partials.mean_combine, _means, Rounding.REDUCTION),
+    "dask.mean_chunk": Rule(reductions.mean_chunk, _skipping, Rounding.REDUCTION),
+    "dask.moment_chunk": Rule(reductions.moment_chunk, _skipping, Rounding.REDUCTION),
     "dask.sqrt": Rule(elementwise.sqrt, lambda _, x: _call(x)),
-    "flox.aggregate": Rule(groups.aggregate, None, False),
-    "flox.chunk_reduce": Rule(groups.chunk_reduce, _grouping, False, is_for_any_size=True),
+    "flox.aggregate": Rule(groups.aggregate, None, Rounding.REDUCTION),
+    "flox.chunk_reduce": Rule(groups.chunk_reduce, _grouping, Rounding.REDUCTION, is_for_any_size=True),
     "flox.expand_dims": Rule(groups.expand_dims, None, is_for_any_size=True),
     "flox.reindex_intermediates": Rule(groups.reindex, None, is_for_any_size=True),
-    "flox.reduce_blockwise": Rule(groups.reduce_blockwise, None, False, is_for_any_size=True),
-    "flox.simple_combine": Rule(groups.simple_combine, None, False),
+    "flox.reduce_blockwise": Rule(groups.reduce_blockwise, None, Rounding.REDUCTION, is_for_any_size=True),
+    "flox.simple_combine": Rule(groups.simple_combine, None, Rounding.REDUCTION),
     "numbagg.nanmedian": Rule(quantiles.numbagg_median, None, is_for_any_size=True),
     "numpy.clip": Rule(elementwise.clip, lambda _, x: _call(x, 0.5, 2)),
     "numpy.sliding_window_view": Rule(layout.sliding_window_view, lambda _, x: _call(x, (3,), (1,))),
