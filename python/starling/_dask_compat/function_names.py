@@ -1,29 +1,22 @@
-"""Names for the functions of libraries, and the functions that write files. This module does not import Dask."""
+"""The names by which journals know functions and classes, with or without a record. This module imports no Dask."""
 
 from __future__ import annotations
 
 import types
 from typing import Any, Final
 
+from starling._dask_compat.known_functions import file_functions
 from starling._protocol.portable_functions import PortableFunction
 
-WRITERS: Final = {
-    "store, to_zarr or to_netcdf": ("dask:load_store_chunk", "dask:store_chunk", "xarray:_finalize_store"),
-    "to_avro": ("dask:_write_avro_part",),
-    "to_csv": ("dask:_write_csv",),
-    "to_hdf": ("dask:_pd_to_hdf",),
-    "to_json": ("dask:write_json_partition",),
-    "to_npy_stack": ("numpy:save",),
-    "to_orc": ("dask:ArrowORCEngine.write_partition",),
-    "to_parquet": (
-        "dask:ToParquet",
-        "dask:ToParquetFunctionWrapper",
-        "dask:ArrowDatasetEngine.write_metadata",
-        "dask:ArrowDatasetEngine.aggregate_metadata",
-    ),
-    "to_sql": ("dask:_to_sql_chunk",),
-    "to_textfiles": ("dask:_to_textfiles_chunk",),
-}
+
+def _group_writers() -> dict[str | None, list[str]]:
+    names: dict[str | None, list[str]] = {}
+    for record in file_functions.WRITERS:
+        names.setdefault(record.writer, []).append(record.name)
+    return names
+
+
+WRITERS: Final = _group_writers()
 """For each method that writes, the :func:`name_of` of the functions in its tasks."""
 _NAMED: Final = (type, types.FunctionType, types.MethodType, types.BuiltinFunctionType)
 

@@ -10,6 +10,7 @@ import dataclasses
 from collections.abc import Callable, Hashable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from starling._dask_compat.known_functions import Source, file_functions
 from starling._resume.dask_io import zarr_layout
 from starling._resume.dask_io.location import Location, NoStampError, submission, visible_name
 from starling._resume.fingerprints.rules import COMPUTED, Call, Effect, NotResumableError
@@ -212,12 +213,15 @@ def _describe_zarr_array(job: JournalRun, array: Any) -> Any:
     return source.identity, array.shape, dict(array.attrs), _stamp_all_chunks(job, source)
 
 
+_BY_SOURCE: Final[dict[Source | None, Callable[[JournalRun, Call], Effect | None]]] = {
+    Source.ARRAY: _read_block,
+    Source.OPEN_FILE: _read_open_file,
+    Source.PARQUET_PARTS: _read_parquet,
+}
 CALL_RULES: Final = {
-    **dict.fromkeys(("dask:read_block_from_file", "dask:file_to_blocks"), _read_open_file),
-    "dask:read_json_file": _read_json,
-    **dict.fromkeys(("dask:getter", "dask:getter_nofancy", "dask:getter_inline"), _read_block),
-    "dask:_read_csv": _parse_csv,
-    "dask:ParquetFunctionWrapper": _read_parquet,
+    **{reader.name: _BY_SOURCE[reader.source] for reader in file_functions.READERS if reader.source in _BY_SOURCE},
+    file_functions.READ_JSON.name: _read_json,
+    file_functions.PARSE_CSV.name: _parse_csv,
 }
 OBJECT_RULES: Final = {
     **dict.fromkeys(("fsspec:OpenFile", "fsspec:AbstractBufferedFile", "fsspec:LocalFileOpener"), _describe_lazy_file),

@@ -1,0 +1,38 @@
+"""One record for each function that Starling knows. What has no record may do anything.
+
+Fusion, second copies, resuming and `explain` all read these records. That of a function with a native rule stands
+beside the rule, in `_blocks/rules/`. Those of readers and writers are in `file_functions.py`, since resuming needs them
+without NumPy. This package imports neither Dask nor NumPy.
+"""
+
+from starling._dask_compat.known_functions import file_functions
+from starling._dask_compat.known_functions.record import Access, Check, Example, KnownFunction, Role, Rule, Source
+from starling._dask_compat.known_functions.registry import (
+    UFUNC,
+    add_rule,
+    all_records,
+    find_function,
+    known_name,
+    record_of,
+    register,
+    register_with_numpy,
+)
+
+__all__ = [
+    "UFUNC",
+    "Access",
+    "Check",
+    "Example",
+    "KnownFunction",
+    "Role",
+    "Rule",
+    "Source",
+    "add_rule",
+    "all_records",
+    "file_functions",
+    "find_function",
+    "known_name",
+    "record_of",
+    "register",
+    "register_with_numpy",
+]

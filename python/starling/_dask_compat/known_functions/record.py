@@ -1,0 +1,112 @@
+"""`KnownFunction`: all that Starling knows about a function that tasks call.
+
+Three questions are separate. Does a call change its arguments? Does it read or write outside of its process? And may it
+be repeated? The record answers the first two. For a read, the third depends on the source.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+
+class Access(enum.Enum):
+    """What a function itself does outside of its process. The functions among its arguments have their own records."""
+
+    NONE = enum.auto()
+    READS = enum.auto()
+    WRITES = enum.auto()
+
+
+class Source(enum.Enum):
+    """Where a reader has what it reads from."""
+
+    ARRAY = enum.auto()
+    """Its first argument is an array of any class, and its second an index."""
+    OPEN_FILE = enum.auto()
+    """One of its arguments is an `OpenFile` of fsspec."""
+    PARQUET_PARTS = enum.auto()
+    """It is an object with a file system, and its argument names parts of Parquet files."""
+    ORC_PARTS = enum.auto()
+    """The same for ORC files."""
+    ARROW_FRAGMENTS = enum.auto()
+    """Its arguments have fragments of an Arrow dataset."""
+
+
+class Role(enum.Enum):
+    """What fusion expects of the cost of a call, and of the size of its result. No result depends on this."""
+
+    OTHER = enum.auto()
+    READS_BLOCK = enum.auto()
+    """It takes a source and an index. Tasks that read the same block share one read."""
+    GENERATES_BLOCK = enum.auto()
+    """It draws random numbers, which counts as a read. Its third argument is the seed."""
+    KEEPS_SIZE = enum.auto()
+    """Its result has as many elements as a block."""
+    FACTORIZES = enum.auto()
+    """It turns labels into codes. Tasks with the same labels share one call."""
+    COMBINES_PARTIALS = enum.auto()
+    """It may join the tasks of the partial results that it takes."""
+    COLLECTS = enum.auto()
+    """It only puts its arguments into a container, or into the final result. Reports leave it out."""
+
+
+@dataclasses.dataclass(frozen=True, eq=False)
+class KnownFunction:
+    name: str
+    """The package and the qualified name, such as `dask:mean_chunk`. The name of a class also stands for its instances,
+    and `dask:M.reshape` for Dask's caller of that method."""
+    modules: tuple[str, ...] = ()
+    """Where releases define it. If empty, any module of the package may."""
+    changes_arguments: bool = True
+    """False if it is known to change none, given no `out` or `overwrite_input`. A writer's target does not count."""
+    positional_max: int | None = None
+    """A further positional argument may be an output."""
+    access: Access = Access.NONE
+    source: Source | None = None
+    """Set for all and only readers."""
+    writer: str | None = None
+    """For a writer of a library: the methods whose tasks call it, as messages name them."""
+    role: Role = Role.OTHER
+    rule: Rule | None = None
+
+    @property
+    def package(self) -> str:
+        return self.name.partition(":")[0]
+
+
+@dataclasses.dataclass(frozen=True)
+class Example:
+    """A call on which a rule and its original must agree."""
+
+    args: Sequence[object]
+    kwargs: Mapping[str, object]
+    read_back: Callable[[], object] | None = None
+    """For a write: gives what is compared in place of the result."""
+
+
+class Check(enum.Enum):
+    FIRST_BLOCK = enum.auto()
+    """No example can stand for a user's file. So a reader compares its first block of each variable."""
+
+
+@dataclasses.dataclass(frozen=True, eq=False)
+class Rule:
+    """The native form of a function."""
+
+    replace: Callable[..., object]
+    """Takes the original function and its arguments, which may be lazy. It returns the original's result, perhaps as a
+    lazy block, or raises `Declined` before it has had any effect."""
+    example: Callable[[Any, Any], Example] | Check
+    """Takes the original function, and a small block with NaN."""
+    helpers: tuple[str, ...] = ()
+    """The globals of the original's module that the rule calls or replaces. Without one of them it is off."""
+    is_exact: bool = True
+    """False if it sums or multiplies floats in another order."""
+    is_for_any_size: bool = False
+    broadcasts: bool = False
+    """True if two small operands may give a large result."""
+    is_worthwhile: bool = True
+    """False if it only passes on lazy blocks, which is no reason to interpret a task."""
