@@ -4,6 +4,7 @@
 import json
 import os
 import re
+import subprocess
 import sys
 from pathlib import Path
 
@@ -13,8 +14,9 @@ from sandbox import NODE, RELEASES, Sandbox
 
 RUST_PROGRAM = Path(os.environ["STARLING_RELEASED_PROGRAM"]).absolute()
 ENTITIES_PROGRAM = RUST_PROGRAM.with_name("released-entities")
-RECORDED_EVENTS = {"77dde4c": 159, "1affdf4": 2698, "c9d0f61": 912, "03682169": 1343}
-PYTHON_RELEASES = ["1affdf4", "c9d0f61", "03682169"]
+POSTS_PROGRAM = RUST_PROGRAM.with_name("released-posts")
+RECORDED_EVENTS = {"77dde4c": 159, "1affdf4": 2698, "c9d0f61": 912, "03682169": 1343, "69cb59c6": 1476}
+PYTHON_RELEASES = ["1affdf4", "c9d0f61", "03682169", "69cb59c6"]
 """The oldest comes first. A release's program ran after those of all earlier releases, on the same cluster."""
 
 
@@ -31,12 +33,12 @@ def start_python_cluster(sandbox: Sandbox, stored: Path | None) -> str:
     return address
 
 
-def start_voters(sandbox: Sandbox) -> str:
+def start_voters(sandbox: Sandbox, program: Path = ENTITIES_PROGRAM) -> str:
     """Starts the nodes a, b and c, on data directories of these names."""
     join: list[str] = []
     for name in "abc":
         options = ["--role", "auto", "--no-dashboard", "--threads", "1", "--data-dir", name, *join]
-        join += ["--join", sandbox.start(name, ENTITIES_PROGRAM, *options)]
+        join += ["--join", sandbox.start(name, program, *options)]
     return join[1]
 
 
@@ -87,6 +89,42 @@ def test_an_operator_recovers_backs_up_and_restores_stored_entities(sandbox: San
     assert read(start("restored")) == (keys, shown)
 
 
+def test_the_program_with_posts_runs(sandbox: Sandbox) -> None:
+    address = start_voters(sandbox, POSTS_PROGRAM)
+    assert sandbox.run(POSTS_PROGRAM, "write", address) == "written\n"
+    assert sandbox.run(POSTS_PROGRAM, "check", address) == "all is there\n"
+
+
+def test_stored_posts_and_dead_letters_are_delivered(sandbox: Sandbox) -> None:
+    sandbox.run("tar", "--extract", "--file", RELEASES / "69cb59c6/posts-data.tar.xz")
+    assert sandbox.run(POSTS_PROGRAM, "check", start_voters(sandbox, POSTS_PROGRAM)) == "all is there\n"
+
+
+def test_a_stored_backup_is_restored(sandbox: Sandbox) -> None:
+    sandbox.run(NODE, "entities", "restore", RELEASES / "69cb59c6/entities.backup", "--data-dir", "a")
+    assert sandbox.run(POSTS_PROGRAM, "check", start_voters(sandbox, POSTS_PROGRAM)) == "all is there\n"
+
+
+def test_files_that_a_stored_journal_has_set_aside_return(sandbox: Sandbox) -> None:
+    # The journal has absolute paths, so the job must run in /srv/job again.
+    mount = 'mount --bind . /srv && cd /srv/job && exec "$@"'
+    in_job_folder = ["unshare", "--map-root-user", "--mount", "sh", "-c", mount, "-"]
+    sandbox.run("tar", "--extract", "--file", RELEASES / "69cb59c6/set-aside.tar.xz")
+    if subprocess.run([*in_job_folder, "true"], cwd=sandbox.home).returncode != 0:
+        pytest.skip("mounts: this user cannot make a mount namespace")
+    if sys.version_info[:2] != (3, 11):
+        pytest.skip("stored-pickles: only Python 3.11 can resume the stored job")
+    set_aside = {file.read_text(): file.stat().st_mtime_ns for file in sandbox.home.glob("job/journal/*/undone/*")}
+    assert len(set_aside) == 3
+
+    printed = sandbox.run(*in_job_folder, sys.executable, "-m", "starling", "--resume", "journal", "job.py")
+
+    assert printed == "[0, 1, 2, 3, 4]\n"
+    outputs = {file.read_text(): file.stat().st_mtime_ns for file in sorted(sandbox.home.glob("job/out/*"))}
+    assert list(outputs) == [f"day {day}\n" for day in range(5)]
+    assert set_aside.items() <= outputs.items(), "these files were written again"
+
+
 def test_the_python_programs_run(sandbox: Sandbox) -> None:
     address = start_python_cluster(sandbox, None)
     for step in ("write", "check"):
@@ -101,6 +139,13 @@ def test_what_the_python_programs_stored_opens(sandbox: Sandbox, release: str) -
         sandbox.run(sys.executable, RELEASES / earlier / "program.py", "check", address)
     if release != "1affdf4" and sys.version_info[:2] != (3, 11):
         pytest.skip("stored-pickles: only Python 3.11 can compute the stored data set again; all else has opened")
+
+
+def test_stored_programs_of_fast_blocks_run(sandbox: Sandbox) -> None:
+    if sys.version_info[:2] != (3, 11):
+        pytest.skip("stored-pickles: only Python 3.11 can compute the stored data sets again")
+    address = start_python_cluster(sandbox, RELEASES / "69cb59c6/blocks-data")
+    sandbox.run(sys.executable, RELEASES / "69cb59c6/blocks.py", "check", address)
 
 
 @pytest.mark.parametrize("program", sorted(RELEASES.glob("*/program.sh")), ids=lambda path: path.parent.name)
