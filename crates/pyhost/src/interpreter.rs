@@ -50,13 +50,6 @@ pub struct Interpreter {
     pub(crate) threads: Option<Arc<ThreadHost>>,
 }
 
-/// The interpreter in the same directory as this program, if a wheel has installed both.
-pub fn beside_program() -> Option<PathBuf> {
-    let program = std::env::current_exe().ok()?;
-    let python = program.with_file_name("python3");
-    (program.file_stem()? == "starling" && python.exists()).then_some(python)
-}
-
 impl Interpreter {
     /// An interpreter of which the version is known, such as `3.11.7`.
     pub fn of_version(path: PathBuf, version: String) -> Interpreter {

@@ -15,6 +15,7 @@ mod events;
 mod fork_server;
 mod frame;
 mod inputs;
+mod installation;
 mod interpreter;
 mod kernels;
 #[cfg(test)]
@@ -53,7 +54,8 @@ use starling_actors as _;
 
 pub use address::contact_address;
 pub use error::HostError;
-pub use interpreter::{Interpreter, beside_program, python_of};
+pub use installation::beside_program;
+pub use interpreter::{Interpreter, python_of};
 pub use plugins::registry::stored_plugin_names;
 pub use pool::{AddedSlots, PythonPoolGuard, host};
 pub use seceded::has_seceded_work;
