@@ -94,11 +94,9 @@ def allowed_needs() -> set[str]:
 
 
 def print_times(outcomes: Sequence[Outcome]) -> None:
-    print(f"\n{'Seconds:':22}   wall    CPU budget")
+    print(f"\n{'Seconds:':22}   wall    CPU")
     for outcome in outcomes:
-        step, seconds = outcome.step, "".join(f"{each:7.0f}" for each in outcome.timing)
-        mark = "!" if 0 < step.budget < outcome.timing.cpu else " "
-        print(f"  {step.name:20}{seconds}{step.budget or '':7}{mark} {outcome}")
+        print(f"  {outcome.step.name:20}{outcome.timing.wall:7.0f}{outcome.timing.cpu:7.0f}  {outcome}")
 
 
 def print_left_out(left_out: Mapping[str, Sequence[Step]]) -> None:

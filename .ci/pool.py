@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import math
 import os
 import signal
 import subprocess
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 from outcomes import Outcome, Timing, read_outcome
 from steps import ALONE, Step
@@ -18,6 +18,14 @@ ROOT = Path(__file__).resolve().parent.parent
 LOGS = ROOT / "target" / "logs"
 FAILED_LINES_MAX = 300
 POLL_SECONDS = 0.1
+TERMINATION_SECONDS = 20
+
+
+class Deadline(NamedTuple):
+    """The limits of an optional step, as values of `time.monotonic`."""
+
+    start: float
+    end: float
 
 
 class RunningStep:
@@ -66,9 +74,20 @@ class RunningStep:
                 Path(f"/proc/{self.process.pid}/autogroup").write_text(str(niceness))
                 self.niceness = niceness
 
-    def terminate(self) -> None:
+    def send_signal(self, number: int) -> None:
         with contextlib.suppress(ProcessLookupError):
-            os.killpg(self.process.pid, signal.SIGTERM)
+            os.killpg(self.process.pid, number)
+
+
+def stop(running: Sequence[RunningStep]) -> None:
+    for each in running:
+        each.send_signal(signal.SIGTERM)
+    for each in running:
+        try:
+            each.process.wait(TERMINATION_SECONDS)
+        except subprocess.TimeoutExpired:
+            each.send_signal(signal.SIGKILL)
+            each.process.wait()
 
 
 def fit_together(steps: Sequence[Step]) -> bool:
@@ -91,17 +110,16 @@ def steps_to_start(ready: Sequence[Step], running: Sequence[Step]) -> list[Step]
     return starting
 
 
-def run_steps(steps: Sequence[Step], deadlines: Mapping[Step, float]) -> list[Outcome]:
+def run_steps(steps: Sequence[Step], deadlines: Mapping[Step, Deadline]) -> list[Outcome]:
     """Runs the steps, earlier ones first.
 
-    A step has no outcome if one that it needs has failed, or if it has not started by its deadline, in seconds.
+    A step has no outcome if one that it needs has failed, or if it has missed a deadline.
     """
-    started = time.monotonic()
     waiting, running, outcomes = list(steps), list[RunningStep](), list[Outcome]()
     not_passed = {step.name for step in steps}
     try:
         while True:
-            waiting = [step for step in waiting if time.monotonic() - started < deadlines.get(step, math.inf)]
+            waiting = [step for step in waiting if step not in deadlines or time.monotonic() < deadlines[step].start]
             ready = [step for step in waiting if not_passed.isdisjoint(step.needs)]
             for step in steps_to_start(ready, [each.step for each in running]):
                 waiting.remove(step)
@@ -117,8 +135,9 @@ def run_steps(steps: Sequence[Step], deadlines: Mapping[Step, float]) -> list[Ou
                     outcomes.append(outcome)
                     if not outcome.has_failed:
                         not_passed.remove(each.step.name)
+                elif each.step in deadlines and time.monotonic() > deadlines[each.step].end:
+                    stop([each])
+                    running.remove(each)
+                    print(f"{time.strftime('%T')} {each.step.name}: stopped unfinished; see {each.log}", flush=True)
     finally:
-        for each in running:
-            each.terminate()
-        for each in running:
-            each.process.wait()
+        stop(running)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import math
 import os
 import shlex
 import shutil
@@ -13,17 +12,32 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 import changes
+import rust_packages
 import times
+from changes import Records
 from outcomes import print_left_out, print_summary
-from pool import LOGS, ROOT, run_steps
-from steps import BASE, BUSY_CORES, ON_REQUEST, PACKAGES, REGULAR, ROTATING, STEPS, TURNS, Step
+from pool import LOGS, ROOT, Deadline, run_steps
+from steps import BASE, OPTIONAL, PACKAGES, REGULAR, RELEASE, STEPS, Step
 
 CACHE = ROOT / ".ci/cache"
-# No rotating step starts after these seconds, so that a slow run ends within the 90 minutes that CI allows.
-DEADLINE_IN_TURN = 72 * 60
-DEADLINE_OUT_OF_TURN = 55 * 60
+BUSY_CORES = 1.9
+"""How many of 2 cores a run keeps busy, on average."""
+PLANNED_END_MINUTE = 75
+"""An optional step starts only if its recorded time ends before this."""
+FORCED_END_MINUTE = 84
+"""One that is slower than its record is stopped here, so that a run ends within the 90 minutes that CI allows."""
+
+
+class Plan(NamedTuple):
+    reasons: dict[Step, str]
+    """The steps to run."""
+    left_out: dict[str, list[Step]]
+    """The others, by reason."""
+    rust_packages: set[str] | None
+    """The packages whose slow tests run. None stands for all."""
 
 
 def parse_options() -> argparse.Namespace:
@@ -34,11 +48,12 @@ def parse_options() -> argparse.Namespace:
         epilog="Other arguments go to cargo-nextest, for all crates: ./test -E 'package(node)'",
     )
     mode = parser.add_mutually_exclusive_group()
-    mode.add_argument("--all", action="store_true", help="run every step")
-    mode.add_argument("--ci", action="store_true", help="run the regular steps, and the rotating ones that are due")
+    mode.add_argument("--release", "--all", action="store_true", help="run every step")
+    mode.add_argument("--ci", action="store_true", help="run the regular steps, and the optional ones that are due")
     mode.add_argument("--rest", action="store_true", help="the same, without the steps of a plain ./test")
     mode.add_argument("--only", nargs="+", metavar="STEP", help="run these steps, on the builds that are there")
     mode.add_argument("--plan", action="store_true", help="print what --ci would run, why, and for how long")
+    mode.add_argument("--set-base", metavar="COMMIT", help="note in the cache that this commit has passed CI")
     mode.add_argument("--list", action="store_true", help="list the steps")
     mode.add_argument("--record", nargs="+", metavar="STEP", help="copy the latest times of steps to .ci/times.tsv")
     mode.add_argument("--doc", action="store_true", help="run the examples in Rust's documentation")
@@ -52,8 +67,8 @@ def parse_options() -> argparse.Namespace:
     options.is_plain = not (modes or extra_args)
     is_rust = extra_args or options.doc or options.no_doc
     options.rust_command = is_rust and shlex.join([".ci/rust-tests", "doc" if options.doc else "all", *extra_args])
-    if os.environ.get("STARLING_CI_TURN", "") not in ("", *map(str, TURNS)):
-        parser.error(f"STARLING_CI_TURN must be one of {TURNS}")
+    if options.set_base and not changes.resolve(options.set_base):
+        parser.error(f"{options.set_base} is not a commit of this clone")
     if unknown := set(options.only or options.record or ()) - {step.name for step in STEPS}:
         parser.error(f"there is no step {', '.join(sorted(unknown))}: ./test --list has the names")
     return options
@@ -64,19 +79,50 @@ def find_cache() -> Path | None:
     return Path(entries).parent if entries else None
 
 
-def plan_ci(cache: Path | None) -> tuple[dict[Step, str], dict[str, list[Step]]]:
-    """Returns the steps to run with their reasons, and the omitted steps grouped by reason."""
-    selected = dict.fromkeys(BASE + REGULAR, "always") | changes.due_steps(ROTATING, changes.find_base(cache), cache)
-    return selected, {
-        "it is not their turn, and their paths are unchanged": [step for step in ROTATING if step not in selected],
-        "only ./test --all runs them": ON_REQUEST,
+def plan_ci(records: Records) -> Plan:
+    reasons = dict.fromkeys(BASE + REGULAR, "always") | changes.due_steps(OPTIONAL, records)
+    left_out = {
+        "their paths are unchanged": [step for step in OPTIONAL if step not in reasons],
+        "only ./test --release runs them": RELEASE,
+    }
+    base = changes.find_base(records)
+    packages = rust_packages.find_affected(changes.changed_files(base)) if base else None
+    return Plan(reasons, left_out, packages)
+
+
+def print_plan(plan: Plan) -> None:
+    recorded = times.read(times.COMMITTED)
+    for step, reason in plan.reasons.items():
+        print(f"  {step.name:20} {recorded[step.name].cpu:4.0f} CPU-s  {reason}")
+    minutes = sum(recorded[step.name].cpu for step in plan.reasons) / BUSY_CORES / 60
+    print(f"With all of Rust's tests and cached dependencies, that takes {minutes:.0f} minutes on 2 cores.")
+    if plan.rust_packages is None:
+        print("Rust's slow tests run for all packages, since the base is unknown.")
+    else:
+        print(f"Rust's slow tests run for: {', '.join(sorted(plan.rust_packages)) or 'no package'}.")
+
+
+def find_deadlines(steps: Sequence[Step]) -> dict[Step, Deadline]:
+    """The deadlines of the optional steps. They count from the start of `.ci/run`, or else from now."""
+    elapsed = time.time() - float(os.environ.get("STARLING_CI_STARTED") or time.time())
+    started = time.monotonic() - elapsed
+    recorded = times.read(times.COMMITTED)
+    return {
+        step: Deadline(
+            start=started + 60 * PLANNED_END_MINUTE - recorded[step.name].wall,
+            end=started + 60 * FORCED_END_MINUTE,
+        )
+        for step in steps
+        if step.paths
     }
 
 
-def print_plan(selected: Mapping[Step, str]) -> None:
-    print(*(f"  {step.name:20} {step.budget:4} CPU-s  {reason}" for step, reason in selected.items()), sep="\n")
-    minutes = sum(step.budget for step in selected) / BUSY_CORES / 60
-    print(f"By these budgets, that takes {minutes:.0f} minutes on 2 cores with cached dependencies.")
+def set_base(commit: str) -> None:
+    subprocess.run([CACHE, "restore", "quick"])
+    cache = find_cache()
+    if cache is None:
+        sys.exit("error: there is no cache to keep the base: set STARLING_CI_BASE for each run instead")
+    Records(cache).write(changes.resolve(commit))
 
 
 def record_times(names: Sequence[str]) -> None:
@@ -87,52 +133,58 @@ def record_times(names: Sequence[str]) -> None:
 
 
 def run(
-    selected: Sequence[Step], left_out: Mapping[str, Sequence[Step]], cache: Path | None, is_planned: bool = False
+    selected: Sequence[Step], left_out: Mapping[str, Sequence[Step]], records: Records, is_planned: bool = False
 ) -> bool:
-    """Returns whether the steps have passed, and records that. A planned run may defer rotating steps."""
-    started, head, turn = time.monotonic(), changes.clean_head(), changes.current_turn()
-    deferrable = [step for step in selected if is_planned and step.turn]
-    deadlines = {step: DEADLINE_IN_TURN if step.turn == turn else DEADLINE_OUT_OF_TURN for step in deferrable}
-    order = sorted(times.longest_first(selected), key=lambda step: -deadlines.get(step, math.inf))
-    outcomes = run_steps(order, deadlines)
+    """Returns whether the steps have passed, and records that. A planned run may leave out optional steps."""
+    started = time.monotonic()
+    head = changes.clean_head()
+    deadlines = find_deadlines(selected) if is_planned else {}
+    outcomes = run_steps(sorted(times.longest_first(selected), key=lambda step: step in deadlines), deadlines)
+    finished = [outcome.step for outcome in outcomes]
     times.update(times.LATEST, {each.step.name: each.timing for each in outcomes if each.verdict == "passed"})
-    if head != changes.clean_head():
-        head = None
-    for outcome in outcomes:
-        if outcome.step.turn and outcome.is_complete:
-            changes.record_pass(cache, outcome.step, head)
-    unstarted = [step for step in selected if step not in [outcome.step for outcome in outcomes]]
+    times.write_parts(finished)
+
+    if head == changes.clean_head():
+        passed = {outcome.step for outcome in outcomes if outcome.is_complete}
+        for step in passed.intersection(OPTIONAL):
+            records.write(head, step)
+        if is_planned and passed.issuperset(REGULAR) and not changes.chosen_base():
+            records.write(head)
+
+    unfinished = [step for step in selected if step not in finished]
+    failed = {outcome.step.name for outcome in outcomes if outcome.has_failed}
+    late = [step for step in unfinished if step in deadlines and failed.isdisjoint(step.needs)]
     reasons = {
-        "a step that they need has failed": [step for step in unstarted if step not in deferrable],
-        "they could not start in time, and stay due": [step for step in unstarted if step in deferrable],
+        "a step that they need has failed": [step for step in unfinished if step not in late],
+        f"they could not end before minute {PLANNED_END_MINUTE}, and stay due": late,
     }
-    has_passed = print_summary(outcomes, {**left_out, **reasons}, time.monotonic() - started)
-    if is_planned and not unstarted and all(outcome.is_complete for outcome in outcomes):
-        changes.record_base(cache, head)
-    return has_passed
+    return print_summary(outcomes, {**left_out, **reasons}, time.monotonic() - started)
 
 
-def run_selection(options: argparse.Namespace, cache: Path | None) -> bool:
+def run_selection(options: argparse.Namespace, records: Records) -> bool:
     if options.is_plain:
         print("From nothing this takes 10 to 15 minutes on 2 cores. It builds in target/.")
         print("Cargo and pip keep their downloads in your home folder.")
-        return run(BASE, {"./test --all runs them": [step for step in STEPS if step not in BASE]}, cache)
+        return run(BASE, {"./test --release runs them": [step for step in STEPS if step not in BASE]}, records)
     if command := options.rust_command:
-        return run([Step("rust", f"{command}, with its output in {LOGS}/rust.log", command)], {}, cache)
+        return run([Step("rust", f"{command}, with its output in {LOGS}/rust.log", command)], {}, records)
     if options.only:
-        return run([step for step in STEPS if step.name in options.only], {}, cache)
+        return run([step for step in STEPS if step.name in options.only], {}, records)
     if not shutil.which("cargo-nextest") or not shutil.which("c++"):
         sys.exit("error: these steps need a C++ compiler, and `cargo install --locked cargo-nextest`")
-    if options.all:
+    if options.release:
         print("This takes hours on 2 cores. As root, some steps install Debian's packages, and say so.")
-        return run(STEPS, {}, cache)
-    # If this run fails, the same steps are still due however late the fix comes.
-    changes.record_base(cache, changes.find_base(cache))
-    selected, left_out = plan_ci(cache)
+        return run(STEPS, {}, records)
+    changes.record_bases(OPTIONAL, records)
+    plan = plan_ci(records)
     if options.rest:
-        selected = {step: reason for step, reason in selected.items() if step not in BASE or step.name in PACKAGES}
-    print_plan(selected)
-    return run(list(selected), left_out, cache, is_planned=True)
+        for step in BASE:
+            if step.name not in PACKAGES:
+                del plan.reasons[step]
+    if plan.rust_packages is not None:
+        os.environ[rust_packages.VARIABLE] = " ".join(sorted(plan.rust_packages))
+    print_plan(plan)
+    return run(list(plan.reasons), plan.left_out, records, is_planned=True)
 
 
 def run_with_cache(options: argparse.Namespace) -> bool:
@@ -143,7 +195,7 @@ def run_with_cache(options: argparse.Namespace) -> bool:
     # Tests use the cache only if it is named.
     os.environ["STARLING_CACHE"] = str(cache or "off")
     try:
-        return run_selection(options, cache)
+        return run_selection(options, Records(cache))
     finally:
         sys.stdout.flush()
         subprocess.run([CACHE, "save"])
@@ -155,9 +207,11 @@ def main() -> int:
     if options.list:
         print(*(f"{step.name:20} {step.purpose}" for step in STEPS), sep="\n")
     elif options.plan:
-        selected, left_out = plan_ci(find_cache())
-        print_plan(selected)
-        print_left_out(left_out)
+        plan = plan_ci(Records(find_cache()))
+        print_plan(plan)
+        print_left_out(plan.left_out)
+    elif options.set_base:
+        set_base(options.set_base)
     elif options.record:
         record_times(options.record)
     else:

@@ -1,14 +1,8 @@
-"""The steps of `./test`, and their budgets. CONTRIBUTING.md says how to add one."""
+"""The steps of `./test`. CONTRIBUTING.md says how to add one."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
-
-BUSY_CORES = 1.9
-"""How many of 2 cores a run keeps busy, on average."""
-TOTAL_BUDGET = 69 * 60 * BUSY_CORES
-"""The limit for the budgets of BASE, REGULAR and any one turn of ROTATING. Lower it when they fall."""
-TURNS = (1, 2, 3)
 
 # The loads of steps. Those that run at once add up to at most ALONE, which keeps 2 cores busy.
 WAITING = 1
@@ -22,8 +16,6 @@ class Step(NamedTuple):
     purpose: str
     command: str
     """Bash, in the root of the repository."""
-    budget: int = 0
-    """CPU-seconds on a 2 GHz Xeon with cached dependencies. They depend less on other steps than wall time does."""
     needs: tuple[str, ...] = ()
     """Steps that must have passed before, if they are selected."""
     load: int = BUSY
@@ -31,13 +23,12 @@ class Step(NamedTuple):
     """Steps with a common lock never run at once."""
     can_yield: bool = False
     """True if it has no timers. It then uses the CPU time that a step with the load ALONE leaves."""
-    turn: int | None = None
     paths: tuple[str, ...] = ()
-    """A change of these makes a rotating step run out of turn."""
+    """If it has any, the step is optional: CI runs it after a change of these."""
 
 
 PYTHON = "../target/python/bin/python"
-PYTEST = f"{PYTHON} -m pytest --quiet -p no:cacheprovider --durations 10"
+PYTEST = f"{PYTHON} -m pytest --quiet -p no:cacheprovider -p times_plugin --durations 10"
 ON_MINIMAL = "export STARLING_PROGRAM=$PWD/target/quick/starling-minimal STARLING_NO_BUILD_NOTE=1; cd python;"
 ON_FULL = "export STARLING_PROGRAM=$PWD/target/debug/node; cd python;"
 # Programs of earlier releases may use what is deprecated, so Clippy must not judge them.
@@ -51,57 +42,65 @@ CARGO = ("cargo",)
 SHARDS = (1, 2, 3, 4)
 
 
-def build(name: str, purpose: str, command: str, budget: int, *needs: str) -> Step:
-    return Step(name, purpose, command, budget, needs, COMPILING, CARGO, can_yield=True)
+def build(name: str, purpose: str, command: str, *needs: str) -> Step:
+    return Step(name, purpose, command, needs, COMPILING, CARGO, can_yield=True)
 
 
 # A plain `./test`.
 BASE = [
-    build("minimal-build", "the program of ./demo", ". .ci/minimal.sh; build_minimal", 195),
-    Step("python-packages", "what Python's tests need", "python/check --install", 5),
-    build("base-build", "the Rust tests of the base", ".ci/rust-tests base --no-run", 425, "minimal-build"),
+    build("minimal-build", "the program of ./demo", ". .ci/minimal.sh; build_minimal"),
+    Step("python-packages", "what Python's tests need", "python/check --install"),
+    build("base-build", "the Rust tests of the base", ".ci/rust-tests base --no-run", "minimal-build"),
     *(
         Step(
             f"python-{shard}",
             "a part of the Python package's tests, on real nodes",
             f"{ON_MINIMAL} {PYTEST} --shard {shard}/{len(SHARDS)}",
-            budget,
             MINIMAL,
         )
-        for shard, budget in zip(SHARDS, (120, 245, 190, 150), strict=True)
+        for shard in SHARDS
     ),
     # Clusters with timers have the machine to themselves.
-    Step("rust-base", "the Rust crates of the minimal program", ".ci/rust-tests base", 380, ("base-build",), ALONE),
+    Step("rust-base", "the Rust crates of the minimal program", ".ci/rust-tests base", ("base-build",), ALONE),
 ]
 
 # CI always runs these, too.
 REGULAR = [
-    build("full-build", "the full program and its tests", ".ci/rust-tests full --no-run", 1615, "base-build"),
-    Step("demo", "the README's first command", "./demo", 40, ("base-build",)),
+    build("full-build", "the full program and its tests", ".ci/rust-tests due --no-run", "base-build"),
+    Step("demo", "the README's first command", "PIP_CONSTRAINT=.ci/pins/first-hour.txt ./demo", ("base-build",)),
+    Step(
+        "first-hour",
+        "the README and the first steps in Python, as they are written",
+        "integration-tests/first-hour/check test_python_pages.py",
+        needs=(*PACKAGES, "demo"),
+    ),
+    Step(
+        "blocks",
+        "fast blocks with flox, Numba and Zarr",
+        "STARLING_PROGRAM=target/quick/starling-minimal python/tests/blocks/check",
+        needs=MINIMAL,
+    ),
     Step(
         "lints",
         "format, lints and types of Rust, Python and scripts; licences",
         """cargo fmt --all --check; python/check --lint; bench/check; .ci/lint-python target/python docs/site
-        .ci/lint-python target/python .ci/cache .ci/{changes,outcomes,pool,runner,steps,times}.py
+        .ci/lint-python target/python .ci/cache .ci/{changes,outcomes,pool,runner,rust_packages,steps,times}.py
         .ci/lint-python target/python integration-tests/compat/*.py
-        .ci/lint-python --no-types target/python .ci crates integration-tests/{entities,platforms,tests,upgrade}
+        .ci/lint-python --no-types target/python .ci crates integration-tests/{entities,first-hour,platforms,tests,upgrade}
         .ci/deny; .ci/lint-shell""",
-        budget=85,
         needs=PACKAGES,
     ),
     Step(
         "runner",
-        "./test itself, its budgets, the check of tools, and the cache",
+        "./test itself, the check of tools, and the cache",
         "target/python/bin/python -B -m pytest --quiet -p no:cacheprovider .ci; .ci/check-cache",
-        budget=20,
         needs=PACKAGES,
     ),
-    Step("manual", "the site of the manual, with its links", "docs/site/build", 15),
+    Step("manual", "the site of the manual, with its links", "docs/site/build"),
     Step(
         "python-leaving",
         "Python's tests of workers that retire or get signals",
         f"{ON_FULL} {PYTEST} tests/clusters/test_leaving.py",
-        budget=90,
         needs=FULL,
         load=WAITING,
     ),
@@ -109,7 +108,6 @@ REGULAR = [
         "rust-docs",
         "Rust's documentation and its examples",
         "RUSTDOC=$PWD/.ci/rustdoc .ci/rust-tests doc",
-        budget=285,
         needs=FULL,
         locks=CARGO,
     ),
@@ -118,16 +116,14 @@ REGULAR = [
             f"python-full-{shard}",
             "a part of Python's tests of SQL and of random faults",
             f"{ON_FULL} {PYTEST} --shard {shard}/{len(SHARDS)} -m full_program --ignore tests/clusters/test_leaving.py",
-            budget,
             FULL,
         )
-        for shard, budget in zip(SHARDS, (405, 320, 345, 410), strict=True)
+        for shard in SHARDS
     ),
     Step(
         "promises",
         "programs, files and the API of earlier releases",
         "integration-tests/compat/check",
-        budget=130,
         needs=(*FULL, "rust-docs"),
     ),
     Step(
@@ -136,81 +132,87 @@ REGULAR = [
         """[ -d ../shared/compat ] || { .ci/skip shared-folder "there is no ../shared/compat"; exit 77; }
         ../shared/compat/check-python target/debug/node target/python/bin/python
         RELEASED_PROGRAM=target/debug/released-program ../shared/compat/check""",
-        budget=30,
         needs=FULL,
     ),
-    Step("counts", "the client's work in ten tiny workloads", "bench/counts/check", 100, FULL),
-    Step("rust-full", "SQL, arrays, formats, the simulation, whole clusters", ".ci/rust-tests full", 1120, FULL, ALONE),
+    Step("counts", "the client's work in ten tiny workloads", "bench/counts/check", FULL),
+    Step("rust-full", "SQL, arrays, formats, the simulation, whole clusters", ".ci/rust-tests due", FULL, ALONE),
 ]
 
-# CI runs these in their turn; see `changes.py`.
-ROTATING = [
+# CI runs these if their paths or their command have changed, and if they end in time.
+OPTIONAL = [
+    Step(
+        "first-hour-rust",
+        "the README and the first steps in Rust, with unoptimized builds",
+        f"{AS_USER} integration-tests/first-hour/check test_rust_pages.py",
+        needs=FULL,
+        load=COMPILING,
+        locks=CARGO,
+        paths=(
+            "README.md",
+            "docs/getting-started.md",
+            "Cargo.toml",
+            "starling/Cargo.toml",
+            "crates/cli/src/serve.rs",
+            "examples",
+            "integration-tests/first-hour",
+        ),
+    ),
     Step(
         "installs",
         "installs from the wheel of an sdist, and from a git URL",
         f"{AS_USER} deploy/wheel/installs",
-        budget=760,
         needs=FULL,
         load=COMPILING,
         locks=CARGO,
-        turn=2,
         paths=("deploy/wheel/installs", "python/program", "python/pyproject.toml"),
     ),
     Step(
         "outside",
         "a user's crate with the newest dependencies",
         f"{AS_USER} integration-tests/outside/check",
-        budget=90,
         needs=FULL,
         load=COMPILING,
         locks=CARGO,
         can_yield=True,
-        turn=1,
         paths=("integration-tests/outside", "crates/macros"),
     ),
     Step(
         "upgrade",
         "rolling upgrades from the previous protocol",
         f"{AS_USER} integration-tests/upgrade/check target/debug/node",
-        budget=80,
         needs=FULL,
         locks=CARGO,
-        turn=1,
         paths=(
             "integration-tests/upgrade",
             "crates/core/src/wire.rs",
             "crates/core/src/protocol",
             "crates/testing/golden",
+            "python/starling/_blocks/program.py",
             "python/starling/_pickle_names.py",
+            "python/starling/_protocol",
         ),
     ),
     Step(
         "bench",
         "the tests of the benchmarks",
         ".ci/rust-tests bench",
-        budget=310,
         needs=FULL,
         locks=CARGO,
-        turn=2,
         paths=("bench/Cargo.toml", "bench/*.rs"),
     ),
     Step(
         "rehearsal",
         "the playbooks on three hosts",
         "deploy/rehearsal/run target/debug/node target/debug/examples/stackoverflow",
-        budget=295,
         needs=FULL,
         locks=("dpkg",),
-        turn=3,
         paths=("deploy/ansible", "deploy/bootstrap", "deploy/rehearsal", "deploy/systemd"),
     ),
     Step(
         "image",
         "a Dask program in the image, by Compose's services and the pods",
         "deploy/check/image target/debug/node",
-        budget=215,
         needs=FULL,
-        turn=1,
         paths=("deploy/check", "deploy/docker", "deploy/kubernetes"),
     ),
     Step(
@@ -219,9 +221,7 @@ ROTATING = [
         f"""{ON_FULL} {PYTHON} tests/dask_compat/dask_suites.py --quick
         {PYTHON} tests/dask_compat/dask_suites.py --quick --native
         {PYTEST} -m 'not full_program' tests/graph/test_dask.py tests/client/test_{{datasets,library_calls}}.py""",
-        budget=225,
         needs=FULL,
-        turn=1,
         paths=(
             "python/tests/dask_compat/dask_suites.py",
             "python/tests/*_plugin.py",
@@ -232,86 +232,70 @@ ROTATING = [
         "upstream",
         "cluster tests of Dask, xarray, joblib and distributed",
         "python/upstream/check --quick",
-        budget=370,
         needs=FULL,
-        turn=3,
-        paths=("python/upstream", "python/tests/resume/resume_stores.py"),
+        paths=(".ci/pins/upstream.txt", "python/upstream", "python/tests/resume/resume_stores.py"),
     ),
     Step(
         "libraries",
         "programs of libraries that use Dask",
         "python/libraries/check --quick",
-        budget=110,
         needs=FULL,
-        turn=1,
-        paths=("python/libraries", "python/starling/_distributed"),
+        paths=(".ci/pins/libraries-quick.txt", "python/libraries", "python/starling/_distributed"),
     ),
     Step(
         "oldest-versions",
         "Python's tests with Python 3.10, Dask 2025.1 and pandas 2.2",
         "python/versions/check oldest",
-        budget=140,
         needs=FULL,
         locks=("python3.10",),
-        turn=3,
-        paths=("python/versions", "python/starling/_dask_compat"),
+        paths=(".ci/pins/oldest-versions.txt", "python/versions", "python/starling/_dask_compat"),
     ),
     Step(
         "engine-versions",
         "the SQL engine with Python 3.10, Dask 2025.4 and pandas 2.2",
         "python/versions/check engine",
-        budget=110,
         needs=FULL,
         locks=("python3.10",),
-        turn=3,
-        paths=("python/versions",),
+        paths=(
+            ".ci/pins/engine-versions.txt",
+            "python/versions",
+        ),
     ),
     Step(
         "newest-versions",
         "Python's tests with Python 3.14 and the newest Dask, pandas and xarray",
         "python/versions/check newest",
-        budget=185,
         needs=FULL,
-        turn=1,
         paths=("python/versions",),
     ),
     Step(
         "htcondor",
         "jobs on a real HTCondor",
         "deploy/check/htcondor target/debug/node",
-        budget=30,
         needs=FULL,
-        turn=3,
         paths=("deploy/check/htcondor", "python/starling/batch", "python/tests/clusters/real_htcondor.py"),
     ),
     Step(
         "mpi",
         "dask-mpi under a real mpirun",
         "deploy/check/mpi target/debug/node",
-        budget=90,
         needs=FULL,
         locks=("dpkg",),
-        turn=1,
-        paths=("deploy/check/mpi", "python/starling/_clusters/servers", "python/tests/clusters/real_mpi.py"),
-    ),
-    Step(
-        "blocks",
-        "fast blocks with flox, Numba and Zarr",
-        "STARLING_PROGRAM=target/quick/starling-minimal python/tests/blocks/check",
-        budget=75,
-        needs=MINIMAL,
-        turn=2,
-        paths=("crates/pyhost/blocks", "python/starling/_blocks", "python/tests/blocks"),
+        paths=(
+            ".ci/pins/mpi.txt",
+            "deploy/check/mpi",
+            "python/starling/_clusters/servers",
+            "python/tests/clusters/real_mpi.py",
+        ),
     ),
     Step(
         "takeover",
         "Starling inside real Dask clusters",
         "deploy/check/takeover dask target/quick/starling-minimal",
-        budget=90,
         needs=MINIMAL,
         locks=("dpkg",),
-        turn=3,
         paths=(
+            ".ci/pins/takeover-dask.txt",
             "deploy/check/takeover",
             "python/starling/_clusters/takeover",
             "python/starling/_distributed/platforms.py",
@@ -322,10 +306,8 @@ ROTATING = [
         "portable",
         "the code for systems other than Linux",
         "integration-tests/platforms/portable",
-        budget=110,
         needs=FULL,
         load=ALONE,
-        turn=1,
         paths=(
             "integration-tests/platforms/portable",
             "runtime/src/os",
@@ -337,32 +319,36 @@ ROTATING = [
         "page",
         "the dashboard in a browser",
         "dashboard/check",
-        budget=80,
-        turn=3,
         paths=("dashboard",),
     ),
     Step(
         "page-on-nodes",
         "the dashboard in a browser, on real nodes",
         "STARLING_PROGRAM=target/debug/node dashboard/check --nodes",
-        budget=20,
         needs=(*FULL, "page"),
         load=ALONE,
-        turn=3,
         paths=("dashboard", "crates/observe", "crates/page"),
     ),
     Step(
         "deploy-lints",
         "playbooks and manifests",
         "deploy/check/lint",
-        budget=20,
-        turn=1,
-        paths=("deploy",),
+        paths=(
+            ".ci/pins/deploy-lints.txt",
+            "deploy",
+        ),
     ),
 ]
 
-# Only `./test --all` and `--only` run these.
-ON_REQUEST = [
+# Only `./test --release` and `--only` run these.
+RELEASE = [
+    Step(
+        "first-hour-optimized",
+        "the README and the first steps, with the optimized builds of pip and cargo",
+        f"{AS_USER} integration-tests/first-hour/check --optimized",
+        needs=(*PACKAGES, "demo"),
+        load=ALONE,
+    ),
     Step(
         "large-data",
         "jobs that are larger than memory",
@@ -396,4 +382,4 @@ ON_REQUEST = [
     ),
 ]
 
-STEPS = BASE + REGULAR + ROTATING + ON_REQUEST
+STEPS = BASE + REGULAR + OPTIONAL + RELEASE

@@ -1,127 +1,99 @@
-"""Tests which rotating steps a change runs, on real histories."""
+"""Tests the base of a change, and which optional steps it runs, on real histories."""
 
-import random
+import itertools
 from pathlib import Path
 
 import pytest
 
 import changes
-from steps import TURNS, Step
+from changes import Records
+from steps import Step
 
-ROTATING = [Step(f"step-{turn}", "", "true", turn=turn, paths=(f"folder-{turn}",)) for turn in TURNS]
+STEPS = [Step(name, "", "true", paths=(name, f"{name}.md")) for name in "abc"]
+NO_CACHE = Records(None)
+CACHE = Records(Path(".git"))
 
 
 @pytest.fixture
 def commit(monkeypatch, tmp_path):
-    """Commits a change of a file, some minutes after the last commit. The history begins with the steps."""
+    """Commits a change of a file, and returns the commit. The history begins with a release that has the steps."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("STARLING_CI_BASE", raising=False)
-    monkeypatch.delenv("STARLING_CI_TURN", raising=False)
-    now = 1_800_000_000
+    versions = itertools.count()
 
-    def commit(minutes, name="other", text=None):
-        nonlocal now
-        now += 60 * minutes
-        Path(name).parent.mkdir(exist_ok=True)
-        Path(name).write_text(text or str(now))
-        monkeypatch.setenv("GIT_COMMITTER_DATE", f"{now} +0000")
+    def commit(name="other", text=None):
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).write_text(text or str(next(versions)))
         changes.git("add", name)
         assert changes.git("-c", "user.name=test", "-c", "user.email=test@localhost", "commit", "-m", name)
+        return changes.resolve("HEAD")
 
-    changes.git("init")
-    commit(0, ".ci/steps.py", f"from steps import Step\nROTATING = {ROTATING!r}")
+    changes.git("init", "--initial-branch=main")
+    release = commit(".ci/steps.py", f"from steps import Step\nSTEPS = {STEPS!r}")
+    commit(str(changes.RELEASED_COMMIT), release)
     return commit
 
 
-def due(cache=None, steps=ROTATING):
-    return {step.turn for step in changes.due_steps(steps, changes.find_base(cache), cache)}
+def due(records=NO_CACHE, steps=STEPS):
+    return "".join(step.name for step in changes.due_steps(steps, records))
 
 
-def test_landings_take_turns_without_a_cache(commit):
-    for turn in (2, 3, 1, 2):
-        commit(240)
-        commit(10)
-        assert due() == {turn}
-
-
-@pytest.mark.parametrize("seed", range(4))
-def test_any_three_landings_run_every_step(commit, seed):
-    generator, runs = random.Random(seed), []
-    for _ in range(12):
-        commit(generator.randint(30, 300))
-        for _ in range(generator.randint(0, 3)):
-            commit(generator.randint(1, 55))
-        cache = generator.choice([None, Path(".git")])
-        runs.append(due(cache))
-        changes.record_base(cache, changes.clean_head())
-        assert len(runs) < 3 or set().union(*runs[-3:]) == set(TURNS)
-
-
-def test_a_step_runs_out_of_turn_for_its_paths_or_its_command(commit):
-    commit(240, "folder-1/README.md")
-    assert due() == {2}
-    assert due(steps=[ROTATING[0]._replace(command="false"), ROTATING[2]._replace(budget=1)]) == {1}
-    commit(1, "folder-3/code")
-    assert due() == {2, 3}
-    Path("folder-1/untracked").touch()
-    assert due() == {1, 2, 3}
+def test_a_step_runs_for_its_paths_or_its_command(commit):
+    commit("a/README.md")
+    assert due() == ""
+    assert due(steps=[STEPS[0]._replace(command="false"), STEPS[1]._replace(purpose="other")]) == "a"
+    commit("c/code")
+    assert due() == "c"
+    commit("b.md")
+    assert due() == "bc"
+    Path("a/untracked").touch()
+    assert due() == "abc"
     assert changes.clean_head() is None
 
 
-def test_a_step_stays_due_until_a_run_passes(commit):
-    cache = Path(".git")
-    commit(240, "folder-1/code")
-    changes.record_base(cache, changes.find_base(cache))
-    commit(600)
-    assert due(cache) == {1, 2, 3}
-    changes.record_base(cache, changes.clean_head())
-    assert due(cache) == {3}
+def test_a_moved_file_has_changed_in_both_places(commit):
+    base = commit("a/größe")
+    changes.git("mv", "a", "b")
+    assert changes.changed_files(base) == ["a/größe", "b/größe"]
 
 
-def test_a_step_that_has_passed_is_due_again_only_after_a_further_change(commit):
-    cache = Path(".git")
-    commit(240, "folder-1/code")
-    changes.record_pass(cache, ROTATING[0], changes.clean_head())
-    commit(1)
-    assert due(cache) == {2}
-    commit(1, "folder-1/code")
-    assert due(cache) == {1, 2}
-    changes.record_pass(cache, ROTATING[0], changes.clean_head())
+def test_a_step_that_was_left_out_stays_due_when_the_base_moves_on(commit):
+    commit("a/code")
+    head = commit("b/code")
+    changes.record_bases(STEPS, CACHE)
+    CACHE.write(head)
+    CACHE.write(head, STEPS[0])
+    commit()
+    assert changes.find_base(CACHE) == head
+    assert due(CACHE) == "b"
+
+
+def test_a_pass_on_another_branch_does_not_count(commit):
+    CACHE.write(commit("a/code"), STEPS[0])
     changes.git("reset", "--hard", "HEAD~")
-    assert due(cache) == {1, 2}
-
-
-def test_a_step_runs_once_in_its_turn(commit):
-    cache = Path(".git")
-    commit(240)
-    changes.record_pass(cache, ROTATING[1], changes.clean_head())
-    commit(1)
-    assert due(cache) == set()
-    for _ in TURNS:
-        commit(240)
-    assert 2 in due(cache)
-
-
-def test_a_long_change_keeps_its_first_commits(commit):
-    commit(240, "folder-1/code")
-    for _ in range(10):
-        commit(25)
-    assert due() == {1, 2}
+    commit("a/code")
+    assert due(CACHE) == "a"
 
 
 def test_a_chosen_base_does_not_outlast_its_run(commit, monkeypatch):
-    cache = Path(".git")
-    commit(240, "folder-1/code")
+    commit("a/code")
     with monkeypatch.context() as patch:
         patch.setenv("STARLING_CI_BASE", "HEAD")
-        assert due(cache) == {2}
-        changes.record_base(cache, changes.clean_head())
-    assert due(cache) == {1, 2}
+        changes.record_bases(STEPS, CACHE)
+        assert due(CACHE) == ""
+    assert due(CACHE) == "a"
+
+
+def test_the_base_of_a_clone_is_known_only_once_it_has_left_main(commit, monkeypatch):
+    landed = commit("a/code")
+    changes.git("clone", ".", "clone")
+    monkeypatch.chdir("clone")
+    assert (changes.find_base(NO_CACHE), due()) == (None, "a")
+    commit("b/code")
+    assert (changes.find_base(NO_CACHE), due()) == (landed, "b")
 
 
 def test_a_shallow_clone_runs_every_step(commit, monkeypatch):
-    commit(240)
-    commit(240)
-    changes.git("clone", "--depth=2", Path.cwd().as_uri(), "shallow")
+    changes.git("clone", "--depth=1", Path.cwd().as_uri(), "shallow")
     monkeypatch.chdir("shallow")
-    assert due() == set(TURNS)
+    assert (changes.find_base(NO_CACHE), due()) == (None, "abc")

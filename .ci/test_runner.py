@@ -5,11 +5,15 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import time
 from pathlib import Path
 
 import pytest
 
 import pool
+import runner
+import times
+from changes import Records
 from outcomes import Outcome, print_summary
 from steps import ALONE, Step
 
@@ -20,6 +24,9 @@ SKIP = ".ci/skip sshd 'no server'; exit 77"
 @pytest.fixture(autouse=True)
 def _logs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(pool, "LOGS", tmp_path)
+    monkeypatch.setattr(times, "LOGS", tmp_path)
+    for name in ("COMMITTED", "LATEST", "PARTS"):
+        monkeypatch.setattr(times, name, tmp_path / name)
     monkeypatch.delenv("CI", raising=False)
 
 
@@ -60,10 +67,25 @@ def test_a_failure_stops_only_the_steps_that_need_it() -> None:
     assert {outcome.step.name: outcome.has_failed for outcome in outcomes} == {"a": True, "d": False, "e": False}
 
 
-def test_a_step_does_not_start_after_its_deadline() -> None:
-    regular, early, late = (Step(name, "", "true") for name in ("regular", "early", "late"))
-    outcomes = pool.run_steps([regular, early, late], {early: 3600, late: 0})
-    assert {outcome.step for outcome in outcomes} == {regular, early}
+def test_an_optional_step_starts_only_if_its_recorded_time_ends_before_minute_75(monkeypatch, capsys) -> None:
+    times.COMMITTED.write_text("step wall cpu\nregular 900 1\nshort 60 1\nlong 301 1\n")
+    monkeypatch.setenv("STARLING_CI_STARTED", str(time.time() - 70 * 60))
+    optional = [Step(name, "", "true", paths=("docs",)) for name in ("short", "long")]
+    assert runner.run([Step("regular", "", "true"), *optional], {}, Records(None), is_planned=True)
+    ran, left_out = capsys.readouterr().out.split("Left out (they could not end before minute 75, and stay due):")
+    assert "regular: passed" in ran
+    assert "short: passed" in ran
+    assert left_out.split()[:2] == ["long", "Tests:"]
+
+
+def test_an_optional_step_that_overruns_is_stopped_and_does_not_pass() -> None:
+    step = Step("endless", "", "sleep 600")
+    assert pool.run_steps([step], {step: pool.Deadline(start=time.monotonic() + 600, end=0)}) == []
+
+
+def test_times_add_up_by_package_and_file() -> None:
+    log = "   PASS [  1.500s] ( 1/20) node::cli a::b\n   PASS [  2.000s] node c\nfile time: 4.0 s tests/test_a.py\n"
+    assert times.sum_by_part(log) == {"tests/test_a.py": 4, "node": 3.5}
 
 
 def test_steps_run_side_by_side(tmp_path: Path) -> None:
@@ -82,11 +104,11 @@ def test_loads_and_locks_keep_steps_apart() -> None:
     assert len(pool.steps_to_start([busy] * 9, [])) == ALONE // busy.load
 
 
-def test_the_summary_has_exceeded_budgets_notices_and_what_did_not_run(capsys: pytest.CaptureFixture[str]) -> None:
-    command = "python3 -c 'import time\nwhile time.process_time() < 1.1: pass'; echo 'notice: more calls'"
-    assert print_summary(run(Step("slow", "", command, budget=1)), {"not due": [Step("other", "", "")]}, 0)
+def test_the_summary_has_notices_and_what_did_not_run(capsys: pytest.CaptureFixture[str]) -> None:
+    command = "echo 'notice: more calls'"
+    assert print_summary(run(Step("slow", "", command)), {"not due": [Step("other", "", "")]}, 0)
     printed = capsys.readouterr().out
-    assert [text for text in ("1! passed", "slow: more calls", "(not due):\n  other") if text not in printed] == []
+    assert [text for text in ("slow: more calls", "(not due):\n  other") if text not in printed] == []
 
 
 @pytest.mark.parametrize(

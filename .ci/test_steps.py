@@ -1,34 +1,20 @@
-"""Tests the budgets and the other declarations of the steps."""
+"""Tests the declarations of the steps."""
 
 import re
 import subprocess
 
-import pytest
-
 import times
 from pool import ROOT
-from steps import BASE, BUSY_CORES, REGULAR, ROTATING, STEPS, TOTAL_BUDGET, TURNS
+from steps import BASE, OPTIONAL, REGULAR, STEPS
 
 
 def git(*arguments):
     return subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, text=True).stdout
 
 
-@pytest.mark.parametrize("turn", TURNS)
-def test_the_budgets_of_a_run_fit_the_total(turn):
-    steps = BASE + REGULAR + [step for step in ROTATING if step.turn == turn]
-    assert sum(step.budget for step in steps) <= TOTAL_BUDGET, "make a step faster, or drop one"
-
-
-def test_a_plain_test_fits_15_minutes():
-    assert sum(step.budget for step in BASE) <= 15 * 60 * BUSY_CORES
-
-
-def test_each_budget_covers_a_recorded_time():
+def test_each_step_of_ci_has_a_recorded_time():
     recorded = times.read(times.COMMITTED)
-    assert [step.name for step in BASE + REGULAR if step.name not in recorded] == [], "use ./test --record STEP"
-    assert [step.name for step in ROTATING if not step.budget] == []
-    assert [step.name for step in STEPS if step.name in recorded and recorded[step.name].cpu > step.budget > 0] == []
+    assert [step.name for step in BASE + REGULAR + OPTIONAL if step.name not in recorded] == [], "use ./test --record"
 
 
 def test_steps_need_only_earlier_ones():
@@ -39,9 +25,9 @@ def test_steps_need_only_earlier_ones():
         earlier.add(step.name)
 
 
-def test_rotating_steps_have_a_turn_and_paths_that_exist():
-    assert [step.name for step in ROTATING if step.turn not in TURNS or not step.paths] == []
-    assert [path for step in ROTATING for path in step.paths if not git("ls-files", path)] == []
+def test_optional_steps_have_paths_that_exist():
+    assert [step for step in STEPS if step.paths] == OPTIONAL
+    assert [path for step in OPTIONAL for path in step.paths if not git("ls-files", path)] == []
 
 
 def test_the_test_files_that_steps_name_exist():

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
@@ -11,6 +13,10 @@ from steps import ALONE, STEPS, Step
 
 COMMITTED = Path(__file__).with_name("times.tsv")
 LATEST = LOGS / "times.tsv"
+PARTS = LOGS / "test-times.tsv"
+
+NEXTEST_TIME = re.compile(r"^ +PASS \[ *(?P<seconds>[\d.]+)s\] (?:\(.*?\) )?(?P<part>[\w-]+)", re.MULTILINE)
+PYTEST_TIME = re.compile(r"^file time: (?P<seconds>[\d.]+) s (?P<part>.+)", re.MULTILINE)
 
 
 def read(path: Path) -> dict[str, Timing]:
@@ -23,6 +29,22 @@ def update(path: Path, timings: Mapping[str, Timing]) -> None:
     merged = {**read(path), **timings}
     rows = [(step.name, *(f"{seconds:.0f}" for seconds in merged[step.name])) for step in STEPS if step.name in merged]
     path.write_text("".join("\t".join(row) + "\n" for row in [("step", *Timing._fields), *rows]))
+
+
+def sum_by_part(log: str) -> dict[str, float]:
+    """The wall time of each Rust package and each Python file in a step's output, the longest first."""
+    seconds: defaultdict[str, float] = defaultdict(float)
+    for line in [*NEXTEST_TIME.finditer(log), *PYTEST_TIME.finditer(log)]:
+        seconds[line["part"]] += float(line["seconds"])
+    return dict(sorted(seconds.items(), key=lambda entry: -entry[1]))
+
+
+def write_parts(steps: Sequence[Step]) -> None:
+    with PARTS.open("w") as file:
+        print("step", "package or file", "wall", sep="\t", file=file)
+        for step in steps:
+            for part, seconds in sum_by_part((LOGS / f"{step.name}.log").read_text(errors="replace")).items():
+                print(step.name, part, f"{seconds:.1f}", sep="\t", file=file)
 
 
 def longest_first(steps: Sequence[Step]) -> list[Step]:

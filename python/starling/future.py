@@ -173,7 +173,7 @@ class Future:
     async def _when_done_async(self, get_value: Callable[[float | None], Any], timeout: float | str | None) -> Any:
         time_left = deadline(timeout)
         if not await wait_for_callback(self._task.when_done, time_left()):
-            raise TimeoutError(f"{self.key} has not finished in time: it is still running, and can be awaited again")
+            raise self._task.timeout_error()
         if self._task._session.output_handlers:
             await event_loop.in_thread(self._task._session.show_output)
         if self._task._value is not None or self._task.failure is not None:

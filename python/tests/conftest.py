@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import subprocess
@@ -12,6 +13,7 @@ from pathlib import Path
 
 import pytest
 from nodes import FOLDERS, Nodes
+from shared_cluster import SharedCluster
 from sql_session import Session
 
 from starling import Client, _os
@@ -35,9 +37,10 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "linux_only: tests something that has no portable form")
     config.addinivalue_line("markers", "full_program: needs more than the minimal program has, or takes minutes")
     config.addinivalue_line("markers", "minimal_program: tests the program of ./demo")
+    config.addinivalue_line("markers", "own_cluster: this module kills or configures the cluster of `client`")
     # Tests compare what programs print.
     os.environ["STARLING_NO_BUILD_NOTE"] = "1"
-    # This process has imported xarray, which the clusters of most tests would import for nothing.
+    # This process has imported xarray, which most clusters but the shared one would import for nothing.
     os.environ.setdefault("STARLING_IMPORTS", "")
 
 
@@ -70,10 +73,20 @@ def program() -> str:
     return find_program()
 
 
+@pytest.fixture(scope="session")
+def shared_cluster() -> Iterator[SharedCluster]:
+    with contextlib.closing(SharedCluster()) as cluster:
+        yield cluster
+
+
 @pytest.fixture(scope="module")
-def client() -> Iterator[Client]:
-    """A client of a cluster with two slots."""
-    with Client(n_workers=2, threads_per_worker=1, set_as_default=False) as client:
+def client(request: pytest.FixtureRequest, shared_cluster: SharedCluster) -> Iterator[Client]:
+    """A client of a cluster with two slots: the shared one, unless the module has the mark `own_cluster`."""
+    if request.node.get_closest_marker("own_cluster"):
+        opening = Client(n_workers=2, threads_per_worker=1, set_as_default=False)
+    else:
+        opening = shared_cluster.client()
+    with opening as client:
         yield client
 
 

@@ -45,6 +45,8 @@ class Session(Channel):
         self._fired: set[Task] = set()
         self.has_fired = False
         """True once the client has tasks that outlive it."""
+        self.no_python_reason: str | None = None
+        """Set while the cluster has workers, but none with this Python. It names the remedy."""
         self.no_sql_reason: str | None = None
         """Why the `starling` binary cannot run queries, with advice. `None` if it can, or did not report."""
         self.code = CodeSender()

@@ -159,7 +159,11 @@ class Task:
         done = Latch()
         self.when_done(done.set)
         if not self._session.wait_for(done, timeout, flags):
-            raise TimeoutError(f"{self.key} has not finished in time: it is still running, and you can wait again")
+            raise self.timeout_error()
+
+    def timeout_error(self) -> TimeoutError:
+        reason = self._session.no_python_reason or "it is still running, and you can wait again"
+        return TimeoutError(f"{self.key} has not finished in time: {reason}")
 
     def wait_or_fail(self, failures: int) -> None:
         """Waits until the task is done, or the session's failure count exceeds `failures`."""

@@ -5,21 +5,22 @@ from __future__ import annotations
 import contextlib
 import functools
 import platform
+import sys
 import threading
 import time
-import warnings
 import weakref
 from collections.abc import Mapping
 from typing import Any, Final
 
 from starling import errors
 from starling._core import plain_results
+from starling._core.background_warnings import show_warning
 from starling._core.callbacks import call_when_done
 from starling._core.rpc_request import RpcRequest
 from starling._core.session import Session
 from starling._core.task import PENDING, Task
 from starling._core.task_options import _PRIORITY_MAX, _options
-from starling._protocol import call_format, task_keys
+from starling._protocol import call_format, error_format, task_keys
 
 PACKAGES: Final = ("cloudpickle", "dask", "numpy", "pandas", "pyarrow")
 _PYTHON: Final = ".".join(platform.python_version_tuple()[:2])
@@ -27,6 +28,8 @@ _PAUSE_SECONDS: Final = 1.0
 """The shortest time between two polls of the workers, of which many may join at once."""
 _POLL_INTERVAL_SECONDS: Final = 60.0
 """The polling interval, which catches a worker that replaced another without changing the count."""
+_MIXED_POLL_INTERVAL_SECONDS: Final = 3.0
+"""The polling interval while only some workers have this Python."""
 _FIRST_COMPARISON_SECONDS: Final = 3.0
 """The longest time for which an error is delayed, so that a warning can explain it."""
 
@@ -78,11 +81,15 @@ def has_same_python(worker: Mapping[str, Any]) -> bool:
 
 def python_mismatch_message(worker: Mapping[str, Any]) -> str:
     """The message for a worker with a different Python version, or none."""
+    name = worker["name"].translate(error_format.CONTROL_ESCAPES)
+    remedy = (
+        f"start it with `--python PATH`, where PATH is a Python {_PYTHON} that has Starling ({sys.executable} here)"
+    )
     if worker["python"] is None:
-        return f"the worker {worker['name']} runs no Python: start it with `--python PATH`, and check its log"
+        return f"the worker {name} runs no Python: {remedy}"
     return (
-        f"the worker {worker['name']} runs Python {worker['python']} and this client {_PYTHON}, so it gets none of its "
-        "tasks: start both with the same version"
+        f"the worker {name} runs Python {worker['python']} and this client {_PYTHON}, so it gets none of its tasks: "
+        f"{remedy}"
     )
 
 
@@ -97,7 +104,7 @@ def watch(session: Session) -> None:
     def warn(difference: str, message: str) -> None:
         if difference and difference not in warned:
             warned.add(difference)
-            warnings.warn(message, errors.VersionMismatchWarning, stacklevel=1)
+            show_warning(message, errors.VersionMismatchWarning)
 
     def compare(worker: str, task: Task) -> None:
         try:
@@ -131,10 +138,14 @@ def watch(session: Session) -> None:
                 task = version_tasks[address] = session.submit(task_keys.HIDDEN, call, options, is_listed=False)
                 call_when_done(task, functools.partial(compare, names[address], task))
                 del task
-            if (not workers or names) and not any(version_tasks.values()):
-                _wait_for_more(session, len(workers))
-            elif not names and session.has_submitted:
-                warn("none", f"tasks wait, since no worker can run them: {python_mismatch_message(workers[0])}")
+            session.no_python_reason = python_mismatch_message(workers[0]) if workers and not names else None
+            if session.no_python_reason and session.has_submitted:
+                warn("none", f"tasks wait, since no worker can run them: {session.no_python_reason}")
+            elif names and len(names) < len(workers):
+                # The last worker with this Python may leave, which does not end a wait for more.
+                _wait_for_more(session, len(workers), _MIXED_POLL_INTERVAL_SECONDS)
+            elif len(names) == len(workers) and not any(version_tasks.values()):
+                _wait_for_more(session, len(workers), _POLL_INTERVAL_SECONDS)
         time.sleep(_PAUSE_SECONDS)
 
 
@@ -145,9 +156,9 @@ def wait_for_first_comparison(session: Session) -> None:
         has_compared.wait(_FIRST_COMPARISON_SECONDS)
 
 
-def _wait_for_more(session: Session, count: int) -> None:
+def _wait_for_more(session: Session, count: int, timeout: float) -> None:
     request = RpcRequest(session, "wait_for_workers", {"count": count + 1})
     try:
-        request.send_and_wait(_POLL_INTERVAL_SECONDS)
+        request.send_and_wait(timeout)
     except TimeoutError:
         request.cancel()

@@ -17,6 +17,8 @@ from waiting import TIMEOUT_SECONDS, is_running, until
 
 from starling import Actor, ActorRestartedWarning, Client, KilledWorker, Variable, as_completed, get_client, get_worker
 
+pytestmark = pytest.mark.own_cluster
+
 
 class Counter:
     def __init__(self, total: int = 0, other: Any = None) -> None:

@@ -24,6 +24,8 @@ import starling
 from starling import Client, Event, Future, Queue, as_completed, get_client, get_worker, wait
 from starling._core.durations import seconds
 
+pytestmark = pytest.mark.own_cluster
+
 
 def double(x: Any) -> Any:
     return 2 * x

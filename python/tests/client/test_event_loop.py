@@ -15,6 +15,8 @@ from waiting import TIMEOUT_SECONDS
 from starling import Client, FutureCancelledError, get_client, wait
 from starling._core import event_loop
 
+pytestmark = pytest.mark.own_cluster
+
 
 def test_calls_are_awaited_on_the_loop_only(client: Any) -> None:
     async def work(number: int) -> Any:

@@ -12,6 +12,8 @@ from waiting import until
 from starling import ActorRestartedWarning, Client, KilledWorker, SchedulerPlugin, StarlingError, get_client, wait
 from starling._client.scheduler_process import start_handler
 
+pytestmark = pytest.mark.own_cluster
+
 
 def add_handlers(dask_scheduler: Any) -> None:
     numbers = dask_scheduler.extensions["numbers"] = []

@@ -23,7 +23,7 @@ from starling import Client, ClusterLost, KilledWorker, LocalCluster, Lock, Work
 from starling._settings import config, export, nodes
 from starling._settings.table import SETTINGS
 
-pytestmark = pytest.mark.full_program
+pytestmark = [pytest.mark.full_program, pytest.mark.own_cluster]
 
 MEMORY = "distributed.worker.memory"
 ONE_SLOT: dict[str, Any] = {"n_workers": 1, "threads_per_worker": 1, "dashboard_address": None}

@@ -11,6 +11,8 @@ from waiting import TIMEOUT_SECONDS
 
 from starling import Client, WorkerPlugin, get_client, worker_client
 
+pytestmark = pytest.mark.own_cluster
+
 
 @pytest.mark.parametrize(
     "option",

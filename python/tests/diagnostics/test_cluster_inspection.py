@@ -13,6 +13,8 @@ import yaml
 from starling import Client, Scheduler, Worker, wait
 from starling._client import hardware
 
+pytestmark = pytest.mark.own_cluster
+
 
 def test_a_dump_has_the_tasks_workers_and_events(client: Client, tmp_path: Path) -> None:
     done, failed = client.submit(abs, -1, key=("done", 0)), client.submit(divmod, 1, 0, key="failed")

@@ -18,7 +18,7 @@ from waiting import is_running, until
 from starling import Client, StarlingError, wait
 from starling._diagnostics.profiles import FlameGraph, tree_of
 
-pytestmark = pytest.mark.full_program
+pytestmark = [pytest.mark.full_program, pytest.mark.own_cluster]
 
 
 def wait_for_file(folder: Path) -> int:

@@ -21,6 +21,8 @@ from starling._diagnostics import scheduler_info
 from starling._distributed.memory_sampler import MemorySampler
 from starling._distributed.progressbar import MultiProgressBar, TextProgressBar
 
+pytestmark = pytest.mark.own_cluster
+
 
 def test_scheduler_info_has_services_and_metrics(client: Client) -> None:
     future = client.scatter(bytes(5_000_000), workers="worker-0")

@@ -18,8 +18,8 @@ VALUES = np.arange(2400.0).reshape(24, 100)
 
 
 @pytest.fixture(scope="module", autouse=True)
-def default_client() -> Iterator[None]:
-    with Client(n_workers=2, threads_per_worker=1):
+def default_client(client: Client) -> Iterator[None]:
+    with Client(client.cluster):
         yield
 
 

@@ -15,6 +15,8 @@ from waiting import TIMEOUT_SECONDS, until
 import starling
 from starling import Client, Lock, get_client
 
+pytestmark = pytest.mark.own_cluster
+
 
 def hold_the_gil(pid_file: Path | None = None) -> None:
     """Keeps the GIL for years."""

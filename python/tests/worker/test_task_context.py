@@ -18,7 +18,7 @@ from starling import Client, KilledWorker, Reschedule, get_worker, wait
 from starling._distributed.utils import thread_state
 from starling._protocol import task_keys
 
-pytestmark = pytest.mark.full_program
+pytestmark = [pytest.mark.full_program, pytest.mark.own_cluster]
 
 
 def own_key(*args: Any) -> Any:

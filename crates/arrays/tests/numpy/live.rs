@@ -40,7 +40,7 @@ pub(crate) fn python() -> Option<PathBuf> {
 fn environment() -> io::Result<PathBuf> {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("python-numpy");
     let options = ["--no-cache-dir", "--retries=1", "--only-binary=:all:"];
-    run(ci_script("venv").arg(&directory).args(options).args(PACKAGES))?;
+    run(ci_script("venv").args(["--pins", "numpy"]).arg(&directory).args(options).args(PACKAGES))?;
     Ok(directory.join("bin/python"))
 }
 

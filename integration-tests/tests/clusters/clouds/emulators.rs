@@ -145,6 +145,7 @@ fn install_python_packages() -> Option<PathBuf> {
     require("python3", Command::new("python3").arg("--version"))?;
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("emulators");
     let mut venv = ci_script("venv");
+    venv.args(["--pins", "emulators"]);
     require("python-emulators", venv.arg(&directory).args(["--no-compile", "--no-cache-dir"]).args(PYTHON_PACKAGES))?;
     Some(directory.join("bin"))
 }
