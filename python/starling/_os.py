@@ -11,10 +11,12 @@ import ctypes
 import errno
 import fcntl
 import functools
+import math
 import os
 import select
 import signal
 import socket
+import struct
 import subprocess
 import sys
 import tempfile
@@ -44,6 +46,9 @@ _F_SETSIG: Final = 10
 _SYS_PIDFD_OPEN: Final = 434
 _F_ADD_SEALS: Final = 1033
 _ALL_SEALS: Final = 0b1111
+_TCP_INFO: Final = 11
+_TCP_RECEIVED: Final = struct.Struct("=52xI72xQ")
+"""The fields `tcpi_last_data_recv` and `tcpi_bytes_received` of `struct tcp_info`."""
 
 _SOCKET_BUFFER_BYTES: Final = 256 * 1024
 """Roughly Linux's default. The macOS default is 8 KiB."""
@@ -65,6 +70,23 @@ def read_kernel_file(path: str) -> str:
     if IS_PORTABLE:
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
     return Path(path).read_text()
+
+
+def seconds_since_tcp_data() -> float:
+    """The time since any open TCP connection of this process has received data. Infinite if that is not known."""
+    seconds = math.inf
+    if IS_PORTABLE:
+        return seconds
+    with contextlib.suppress(OSError):
+        for descriptor in map(int, os.listdir("/proc/self/fd")):
+            # A socket object would take over the descriptor, and may change its flags.
+            info = ctypes.create_string_buffer(_TCP_RECEIVED.size)
+            size = ctypes.c_uint32(len(info))
+            if libc.getsockopt(descriptor, socket.IPPROTO_TCP, _TCP_INFO, info, ctypes.byref(size)) == 0:
+                silent_ms, received_bytes = _TCP_RECEIVED.unpack(info.raw)
+                if received_bytes:
+                    seconds = min(seconds, silent_ms / 1000)
+    return seconds
 
 
 def cpu_count() -> int:

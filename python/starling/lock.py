@@ -7,6 +7,7 @@ import hashlib
 import os
 import threading
 import uuid
+import weakref
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
@@ -36,6 +37,13 @@ would take after ours. Sharing the process is needed only if the holder waits fo
 
 _long_waits: set[RpcRequest] = set()
 """The lock requests of this process's tasks that have waited longer than that."""
+_acquired: Final[weakref.WeakValueDictionary[str, _Leased]] = weakref.WeakValueDictionary()
+"""The locks and semaphores that this process has acquired at some time, by their `id`."""
+
+
+def _is_any_held() -> bool:
+    locks = (reference() for reference in _acquired.valuerefs())
+    return any(lock is not None and lock._tokens for lock in locks)
 
 
 def _wait_for_lease(request: RpcRequest) -> Any:
@@ -119,6 +127,7 @@ class _Leased(_Holdable):
     def _record_lease(self, token: int | None) -> bool:
         if token is not None:
             self._tokens.append(token)
+            _acquired[self.id] = self
             self._thread = threading.get_ident()
         return token is not None
 

@@ -91,10 +91,10 @@ def _options(
 
 
 def with_speculation(options: bytes, label: str) -> bytes:
-    """Applies an enclosing `dask.annotate(speculative=True)` to the options of a call."""
+    """Applies an enclosing `dask.annotate(speculative=...)` to the options of a call."""
     get_annotations = getattr(sys.modules.get("dask.base"), "get_annotations", None)
-    is_speculative = get_annotations is not None and get_annotations().get("speculative") is True
-    return FlaggedOptions(options, label, False, True) if is_speculative else options
+    is_speculative = None if get_annotations is None else get_annotations().get("speculative")
+    return FlaggedOptions(options, label, False, is_speculative) if isinstance(is_speculative, bool) else options
 
 
 def _round_device_share(resources: Mapping[str, float]) -> dict[str, float]:

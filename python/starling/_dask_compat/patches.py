@@ -456,6 +456,12 @@ PATCHES: Final[dict[str, Patch]] = {
     "dask_array_rechunk": Patch(
         "sys:meta_path", "replaces the method `p2p` in the package dask-array", applied_by="_shuffle"
     ),
+    "held_files": Patch(
+        "sys:meta_path", "keeps a worker on the file that xarray has begun to read", applied_by="held_files"
+    ),
+    "stalled_requests": Patch(
+        "sys:meta_path", "repeats a worker's stalled reads through fsspec and Zarr", applied_by="stalled_requests"
+    ),
     "import_finder": Patch("sys:meta_path", "applies patches when a package is imported", applied_by="import_hooks"),
     "stand_in": Patch(
         "sys:modules",

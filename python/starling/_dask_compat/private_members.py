@@ -54,6 +54,11 @@ def read_only_file_of(manager: Any) -> Any:
     return next(iter(getattr(manager, "_args", ())), None) if not isinstance(mode, str) or mode == "r" else None
 
 
+def open_options_of(manager: Any) -> dict[str, Any]:
+    """The keywords with which that manager opens its file."""
+    return dict(manager._kwargs)
+
+
 def index_cache(index: Any) -> dict[str, Any]:
     """The cached properties of a pandas index, which its views share."""
     cache: dict[str, Any] = index._cache

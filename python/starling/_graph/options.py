@@ -65,4 +65,6 @@ def _encode(options: Mapping[str, Any], label: str, is_speculative: bool, part: 
         sets=part and part[3:],
     )
     counts_steps = bool(options.get("retries") or options.get("task_timeout"))
-    return FlaggedOptions(encoded, label, counts_steps, is_speculative) if counts_steps or is_speculative else encoded
+    if is_speculative or options.get("speculative") is False:
+        return FlaggedOptions(encoded, label, counts_steps, is_speculative)
+    return FlaggedOptions(encoded, label, counts_steps, None) if counts_steps else encoded

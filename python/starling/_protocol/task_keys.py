@@ -41,6 +41,8 @@ _END: Final = struct.Struct("<Ic")
 _SUFFIX: Final = struct.Struct("<IB")
 _COUNTS_STEPS: Final = 1
 _IS_SPECULATIVE: Final = 2
+_NO_COPIES: Final = 0xFFFF_FFFF
+"""Replaces the checksum of a task with `speculative=False`. Every release ignores that without `_IS_SPECULATIVE`."""
 _OBSERVED: Final = b"k"
 _RECENT_MAX: Final = 8192
 _RESTRICTIONS: Final = re.compile(rb'"(?:workers|resources|timeout_ms)":')
@@ -62,10 +64,12 @@ class FlaggedOptions(bytes):
 
     suffix: bytes
 
-    def __new__(cls, encoded: bytes, label: str, counts_steps: bool, is_speculative: bool) -> FlaggedOptions:
+    def __new__(cls, encoded: bytes, label: str, counts_steps: bool, is_speculative: bool | None) -> FlaggedOptions:
+        """With `None` the task gets no copy, and with false neither do its requests."""
         options = super().__new__(cls, encoded)
-        flags = counts_steps * _COUNTS_STEPS | is_speculative * _IS_SPECULATIVE
-        options.suffix = _SUFFIX.pack(zlib.crc32(label.encode(errors="replace")), flags)
+        flags = counts_steps * _COUNTS_STEPS | bool(is_speculative) * _IS_SPECULATIVE
+        checksum = _NO_COPIES if is_speculative is False else zlib.crc32(label.encode(errors="replace"))
+        options.suffix = _SUFFIX.pack(checksum, flags)
         return options
 
 
@@ -157,6 +161,19 @@ def step_reporter() -> Callable[[], None] | None:
         return None
     body, marker = _trailer_of(entry[0])
     return report_step if marker in (b"p", b"t") and body[-1] & ~_IS_SPECULATIVE == _COUNTS_STEPS else None
+
+
+def speculation_of(call: Received) -> bool | None:
+    """The `is_speculative` of the call's :class:`FlaggedOptions`."""
+    body, marker = _trailer_of(call)
+    if marker == _OBSERVED:
+        body, marker = _split_trailer(body)
+    if marker not in (b"p", b"t") or body.endswith(pickle.STOP):
+        return None
+    checksum, flags = _SUFFIX.unpack(body[-_SUFFIX.size :])
+    if flags & _IS_SPECULATIVE:
+        return True
+    return False if checksum == _NO_COPIES else None
 
 
 def _trailer_of(call: Received) -> tuple[bytes, bytes]:

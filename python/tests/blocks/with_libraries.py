@@ -27,8 +27,10 @@ from zarr.codecs import BloscCodec, Crc32cCodec, GzipCodec, TransposeCodec, Zstd
 import starling
 from starling._blocks import checks
 from starling._blocks.chunks import codecs, fetching
+from starling._blocks.chunks.zarr_arrays import ZarrChunks
 from starling._blocks.decline import Declined
 from starling._blocks.rules.table import RULES
+from starling._worker.stalled_requests import hedging
 
 pytestmark = pytest.mark.filterwarnings("ignore::zarr.errors.ZarrUserWarning")
 
@@ -227,6 +229,31 @@ def test_a_damaged_chunk_raises_zarr_pythons_error(compressor, damage, tmp_path)
         assert check_exact(da.core.getter, array, (slice(None),))
 
 
+@pytest.mark.parametrize("kind", ["local", "obstore"])
+@pytest.mark.parametrize("fault", ["values", "key"])
+def test_a_reader_of_zarr_checks_its_first_block(kind, fault, tmp_path, monkeypatch):
+    array = zarr.create_array(open_store(kind, tmp_path / "x")[0], shape=(40, 50), chunks=(10, 50), dtype="f4")
+    array[10:] = 7
+    if fault == "values":
+        # A block without stored chunks does not count as the first.
+        call(da.core.getter, array, (slice(10), slice(None)))
+        monkeypatch.setattr(codecs, "decode", lambda name, data, target: target.fill(1))
+    else:
+        monkeypatch.setattr(ZarrChunks, "_key", lambda self, position: f"other/{position}")
+    with pytest.warns(starling.NativeWarning, match="direct reader of the Zarr array") as caught:
+        blocks = [call(da.core.getter, array, (slice(start, 40), slice(None))) for start in (15, 30)]
+    assert (np.concatenate(blocks) == 7).all()
+    assert len(caught) == 1
+
+
+def test_zarr_behind_a_file_cache_is_left_to_zarr_python(tmp_path):
+    zarr.create_array(tmp_path / "x", data=np.ones(10))
+    options = {"simplecache": {"cache_storage": str(tmp_path / "cache")}}
+    array = zarr.open_array(f"simplecache::file://{tmp_path}/x", mode="r", storage_options=options)
+    with pytest.raises(Declined, match="has a cache"):
+        ZarrChunks(array).read((slice(None),))
+
+
 def test_a_task_requests_its_next_chunks_ahead_up_to_a_bound(tmp_path, monkeypatch):
     array = zarr.create_array(open_store("obstore", tmp_path / "x")[0], shape=(320, 50), chunks=(10, 50), dtype="f4")
     array[:] = np.arange(16_000).reshape(320, 50)
@@ -242,7 +269,7 @@ def test_a_task_requests_its_next_chunks_ahead_up_to_a_bound(tmp_path, monkeypat
     np.testing.assert_array_equal(compute(da.from_zarr(array).max(0))[0], array[-1])
     assert (max(in_flight), len(in_flight)) == (4, 1 + 2 * 32)
     np.testing.assert_array_equal(call(da.core.getter, array, (slice(None),) * 2), array[:])
-    assert max(in_flight) == fetching._AHEAD_MAX + 1
+    assert max(in_flight) == min(fetching._AHEAD_MAX + 1, zarr.config.get("async.concurrency"))
 
 
 @pytest.mark.parametrize("is_written", [False, True])
@@ -276,6 +303,7 @@ def test_a_request_that_stalls_is_repeated_and_then_cancelled(faults, tmp_path, 
 
     call(da.core.getter, array, (slice(10), slice(None)))
     monkeypatch.setattr(fetching, "_request", faulty)
+    monkeypatch.setattr(hedging, "_budget", hedging.CopyBudget())
     np.testing.assert_array_equal(call(da.core.getter, array, (slice(None),) * 2), array[:])
     assert all(ended.acquire(timeout=60) for _ in faults)
 
@@ -314,6 +342,8 @@ def test_reads_of_netcdf_give_what_xarray_gives(has_libdeflate, tmp_path, monkey
         with xr.open_dataset(path, engine=engine, group=group) as plain:
             index = {"t": pick(rng, [slice(None), slice(1, None), slice(None, None, 2)])}
             with xr.open_dataset(path, engine=engine, group=group, chunks={}) as chunked:
+                # As on a worker, which has not opened it yet.
+                chunked.close()
                 ours = compute(chunked.v.chunk(t=pick(rng, [4, -1])).isel(index))[0]
             np.testing.assert_array_equal(ours, plain.v.isel(index), strict=True)
 

@@ -7,58 +7,95 @@ import contextlib
 import contextvars
 from collections import deque
 from collections.abc import Iterable, Iterator
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from starling._blocks.chunks.hedging import hedged
+from starling._worker.stalled_requests.hedging import hedged
+from starling._worker.stalled_requests.limits import concurrency_limit
 
 _AHEAD_MAX: Final = 16
 _AHEAD_BYTES_MAX: Final = 128 * 1024 * 1024
 """The requests in flight, and their unread responses, are at most so many and so large when decoded."""
 
 
+class _Chunk(NamedTuple):
+    store: Any
+    key: str
+    nbytes: int
+    """Its size when it is decoded."""
+
+    @property
+    def identity(self) -> tuple[int, str]:
+        return id(self.store), self.key
+
+
+class _Request(NamedTuple):
+    chunk: _Chunk
+    task: asyncio.Task[Any]
+
+
 class Fetcher:
     """The requests of one task, which reads chunks in the order in which it has announced them."""
 
     def __init__(self) -> None:
-        self._expected: deque[tuple[Any, str, int]] = deque()
-        self._requests: dict[tuple[int, str], tuple[Any, asyncio.Task[Any], int]] = {}
+        self._expected: deque[_Chunk] = deque()
+        self._requests: dict[tuple[int, str], _Request] = {}
         self._known: set[tuple[int, str]] = set()
+        # By their limit, so that the stores of several variables share one.
+        self._semaphores: dict[int, asyncio.Semaphore] = {}
 
-    def expect(self, store: Any, keys: Iterable[str], nbytes: int) -> None:
+    def expect(self, store: object, keys: Iterable[str], nbytes: int) -> None:
         for key in keys:
-            if (id(store), key) not in self._known:
-                self._known.add((id(store), key))
-                self._expected.append((store, key, nbytes))
+            chunk = _Chunk(store, key, nbytes)
+            if chunk.identity not in self._known:
+                self._known.add(chunk.identity)
+                self._expected.append(chunk)
 
-    def get(self, store: Any, key: str, nbytes: int) -> Any:
+    def get(self, store: object, key: str, nbytes: int) -> Any:
         """The bytes of a chunk, or `None` if the store has none."""
         from zarr.core.sync import sync
 
-        buffer = sync(self._get(store, key, nbytes))
+        buffer = sync(self._get(_Chunk(store, key, nbytes)))
         return None if buffer is None else buffer.as_numpy_array()
 
-    async def _get(self, store: Any, key: str, nbytes: int) -> Any:
+    async def _get(self, chunk: _Chunk) -> Any:
         self._request_ahead()
-        if (request := self._requests.pop((id(store), key), None)) is None:
-            self._expected = deque(it for it in self._expected if it[0] is not store or it[1] != key)
+        request = self._requests.pop(chunk.identity, None)
+        if request is None:
+            self._expected = deque(other for other in self._expected if other.identity != chunk.identity)
         self._request_ahead()
-        return await (_fetch(store, key, nbytes) if request is None else request[1])
+        return await (self._fetch(chunk) if request is None else request.task)
 
     def _request_ahead(self) -> None:
-        nbytes = sum(it[2] for it in self._requests.values())
-        while self._expected and len(self._requests) < _AHEAD_MAX and nbytes + self._expected[0][2] <= _AHEAD_BYTES_MAX:
-            store, key, size = self._expected.popleft()
-            self._requests[id(store), key] = store, asyncio.ensure_future(_fetch(store, key, size)), size
-            nbytes += size
+        nbytes = sum(request.chunk.nbytes for request in self._requests.values())
+        while self._expected and len(self._requests) < _AHEAD_MAX:
+            nbytes += self._expected[0].nbytes
+            if nbytes > _AHEAD_BYTES_MAX:
+                return
+            chunk = self._expected.popleft()
+            self._requests[chunk.identity] = _Request(chunk, asyncio.ensure_future(self._fetch(chunk)))
+
+    async def _fetch(self, chunk: _Chunk) -> Any:
+        limit = concurrency_limit(chunk.store)
+        async with self._semaphores.setdefault(limit, asyncio.Semaphore(limit)):
+            kind = type(chunk.store).__name__, chunk.nbytes
+            return await hedged(lambda: _request(chunk.store, chunk.key), chunk.store, kind)
+
+    def wait_for_requests(self) -> None:
+        """Precedes a read by zarr-python, whose limit does not count the requests that were sent ahead."""
+        if self._requests:
+            from zarr.core.sync import sync
+
+            sync(asyncio.wait([request.task for request in self._requests.values()]))
 
     def cancel(self) -> None:
-        for _, task, _ in self._requests.values():
-            # Nobody awaits the task, whose exception would then be logged.
-            task.get_loop().call_soon_threadsafe(lambda it: it.cancel() or it.cancelled() or it.exception(), task)
+        for request in self._requests.values():
+            request.task.get_loop().call_soon_threadsafe(_abandon, request.task)
 
 
-async def _fetch(store: Any, key: str, nbytes: int) -> Any:
-    return await hedged(lambda: _request(store, key), (type(store).__name__, nbytes))
+def _abandon(task: asyncio.Task[Any]) -> None:
+    if not task.cancel() and not task.cancelled():
+        # Nobody awaits the task, whose exception would then be logged.
+        task.exception()
 
 
 async def _request(store: Any, key: str) -> Any:

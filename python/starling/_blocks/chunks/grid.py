@@ -39,6 +39,14 @@ class Box:
             axes.append([(at // size, slice(a - at, b - at), slice(a - start, b - start)) for at, a, b in spans])
         return (Piece(*zip(*sides, strict=True)) for sides in itertools.product(*axes))
 
+    def origin_of(self, piece: Piece) -> tuple[int, ...]:
+        """The index of the first element of its chunk in the stored array."""
+        return tuple(number * size for number, size in zip(piece.position, self.chunks, strict=True))
+
+    def in_array(self, piece: Piece) -> tuple[slice, ...]:
+        sides = zip(self.origin_of(piece), piece.in_chunk, strict=True)
+        return tuple(slice(origin + side.start, origin + side.stop) for origin, side in sides)
+
     def read(self, dtype: Any, decode: Callable[[tuple[int, ...], Any], None]) -> Any:
         """`decode` fills a contiguous array with the chunk at an index. That is the result itself where it can be."""
         result, scratch = np.empty(self.shape, dtype), None

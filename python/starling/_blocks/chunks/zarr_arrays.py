@@ -7,23 +7,27 @@ import sys
 from typing import Any, Final
 
 import numpy as np
+from numpy.typing import NDArray
 
-from starling._blocks.chunks import codecs
+from starling._blocks.chunks import codecs, first_blocks
 from starling._blocks.chunks.fetching import task_fetcher
-from starling._blocks.chunks.grid import Box
+from starling._blocks.chunks.grid import Box, Piece
 from starling._blocks.decline import Declined, require
 from starling._blocks.engine import library, passes
 from starling._blocks.engine.lazy import as_block
 from starling._dask_compat import block_functions
+from starling._dask_compat.sources import Repeat, repeat_for
+from starling._dask_compat.sources import class_name as class_name
 
 _LOCAL_STORE: Final = "zarr.LocalStore"
-_STORES: Final = (_LOCAL_STORE, "zarr.FsspecStore", "zarr.ObjectStore", "icechunk.IcechunkStore")
+_STORES: Final = (
+    _LOCAL_STORE,
+    "zarr.FsspecStore",
+    "zarr.ObjectStore",
+    "icechunk.IcechunkStore",
+    "starling.ExampleStore",
+)
 _CODECS: Final = {"zarr.BloscCodec": "blosc", "zarr.GzipCodec": "gzip", "zarr.ZstdCodec": "zstd"}
-
-
-def class_name(value: Any) -> str:
-    """The package and the name of the exact class."""
-    return f"{type(value).__module__.partition('.')[0]}.{type(value).__name__.lstrip('_')}"
 
 
 class ZarrChunks:
@@ -60,23 +64,67 @@ class ZarrChunks:
     def announce(self, index: Any) -> bool:
         """Lets the task's fetcher request the chunks ahead. False for a local store."""
         if self.is_remote:
-            keys = (self._key(piece.position) for piece in Box(index, self._array.shape, self._chunks).pieces())
+            keys = (self._key(piece.position) for piece in self.check_read(index).pieces())
             with task_fetcher() as fetcher:
                 fetcher.expect(self._store, keys, math.prod(self._chunks) * self._array.dtype.itemsize)
         return self.is_remote
 
-    def read(self, index: Any) -> Any:
-        def decode(position: tuple[int, ...], target: Any) -> None:
+    def check_read(self, index: object) -> Box:
+        """Raises `Declined` for all that is known without reading a chunk."""
+        # Requests are sent ahead, and may be cancelled. That would leave a half-written file in a cache.
+        is_safe = repeat_for(self._store) is not Repeat.NOTHING
+        require(is_safe, "the store has a cache, or a file system that is not known")
+        return Box(index, self._array.shape, self._chunks)
+
+    def read(self, index: object) -> NDArray[Any]:
+        array = self._array
+        box = self.check_read(index)
+        layout = array.metadata.zarr_format, array.dtype, self._chunks, self._codec, str(array.fill_value)
+        check = first_blocks.check_of(f"the Zarr array /{array.path}", (self._location(), layout))
+        check.require_not_failed()
+        # The bytes of the first chunk that exists.
+        sample: dict[tuple[int, ...], Any] = {}
+
+        def decode(position: tuple[int, ...], target: NDArray[Any]) -> None:
             key = self._key(position)
             data = fetcher.get(self._store, key, target.nbytes) if self.is_remote else self._read_file(key)
-            if data is not None:
-                return codecs.decode(self._codec, data, target)
-            require(getattr(self._array.config, "read_missing_chunks", True), "a chunk is missing")
-            target[...] = self._fill_value()
+            if data is None:
+                require(getattr(array.config, "read_missing_chunks", True), "a chunk is missing")
+                target[...] = self._fill_value()
+                return
+            codecs.decode(self._codec, data, target)
+            if not sample and not check.has_passed:
+                sample[position] = data
 
         with task_fetcher() as fetcher:
             self.announce(index)
-            return Box(index, self._array.shape, self._chunks).read(self._array.dtype, decode)
+            block: NDArray[Any] = box.read(array.dtype, decode)
+        if not check.has_passed:
+            piece = next(piece for piece in box.pieces() if not sample or piece.position in sample)
+            ours = block.reshape(box.shape)[piece.in_box]
+            if sample:
+                check.compare(ours, lambda: self._decode_original(box, piece, sample[piece.position]))
+            elif not check.has_begun:
+                # Only the store can confirm that a chunk is missing. This says nothing of the decoding.
+                fetcher.wait_for_requests()
+                check.compare(ours, lambda: array[box.in_array(piece)], is_conclusive=False)
+        return block
+
+    def _location(self) -> str:
+        """The same for each task's copy of the array. A URL may have credentials, so no message shows it."""
+        if class_name(self._store) == "icechunk.IcechunkStore":
+            return str(self._store.session.snapshot_id)
+        return str(self._array.store_path)
+
+    def _decode_original(self, box: Box, piece: Piece, data: Any) -> object:
+        """What zarr-python reads from a store that has these bytes under our key. This takes no second request, which
+        could stall, or find the chunk of another writer."""
+        import zarr
+        from zarr.core.buffer.cpu import Buffer
+
+        chunks: dict[str, Any] = {self._key(piece.position): Buffer.from_bytes(bytes(data))}
+        path = zarr.storage.StorePath(zarr.storage.MemoryStore(chunks), self._array.path)
+        return zarr.Array(zarr.AsyncArray(self._array.metadata, path))[box.in_array(piece)]
 
     def _read_file(self, key: str) -> bytes | None:
         try:
@@ -89,25 +137,38 @@ class ZarrChunks:
     def _fill_value(self) -> Any:
         return 0 if self._array.fill_value is None else self._array.fill_value
 
-    def write(self, index: Any, block: Any) -> None:
-        """Writes a block that covers its chunks. zarr-python leaves out those that have only the fill value."""
+    def check_write(self, index: object, block: Any) -> Box:
+        """Raises `Declined` for all that is known from the block's shape and dtype."""
+        array = self._array
+        box = Box(index, array.shape, self._chunks)
+        require(block.shape == box.shape and block.dtype == array.dtype, "the block has another shape or dtype")
+        require(self._compressor is None or self._encoder() is not None, f"the compressor is {self._codec}")
+        require(not self.is_remote or box.shape == self._chunks, "zarr-python writes concurrently")
+        for piece in box.pieces():
+            sides = zip(box.origin_of(piece), self._chunks, array.shape, strict=True)
+            whole = tuple(slice(0, min(size, length - origin)) for origin, size, length in sides)
+            require(piece.in_chunk == whole, "the block covers a part of a chunk")
+        return box
+
+    def _encoder(self) -> Any:
+        """The codec of numcodecs, if there is one."""
+        if self._array.metadata.zarr_format == 2:
+            return self._compressor
+        return block_functions.compressor_of(self._compressor)
+
+    def write(self, index: object, block: Any) -> None:
+        """Writes a block that covers its chunks. It declines only before the first one."""
         from zarr.core.buffer.cpu import Buffer
         from zarr.core.sync import sync
 
-        array, box, block = self._array, Box(index, self._array.shape, self._chunks), as_block(block)
-        require((block.shape, block.dtype) == (box.shape, array.dtype), "the block has another shape or dtype")
-        is_numcodecs = self._compressor is None or array.metadata.zarr_format == 2
-        compressor = self._compressor if is_numcodecs else block_functions.compressor_of(self._compressor)
-        require(is_numcodecs or compressor is not None, f"the compressor is {self._codec}")
-        require(not self.is_remote or box.shape == self._chunks, "zarr-python writes concurrently")
-        pieces, values = list(box.pieces()), passes.force(block)
-        for position, in_chunk, in_box in pieces:
-            ends = (
-                min(size, length - at * size)
-                for at, size, length in zip(position, self._chunks, array.shape, strict=True)
-            )
-            require(in_chunk == tuple(slice(0, end) for end in ends), "the block covers a part of a chunk")
-            require(_has_other_than(values[in_box], self._fill_value()), "a chunk has only the fill value")
+        array = self._array
+        block = as_block(block)
+        pieces = list(self.check_write(index, block).pieces())
+        values = passes.force(block)
+        compressor = self._encoder()
+        for piece in pieces:
+            # zarr-python leaves out such a chunk.
+            require(_has_other_than(values[piece.in_box], self._fill_value()), "a chunk has only the fill value")
         for position, in_chunk, in_box in pieces:
             if (chunk := values[in_box]).shape != self._chunks or not chunk.flags.c_contiguous:
                 is_edge = chunk.shape != self._chunks
@@ -118,7 +179,7 @@ class ZarrChunks:
                 )
                 passes.store(values[in_box], chunk[in_chunk])
             # Blosc of format 3 has the size of an element in its configuration, and gets plain bytes.
-            data = chunk if is_numcodecs else chunk.reshape(-1).view("u1")
+            data = chunk if array.metadata.zarr_format == 2 else chunk.reshape(-1).view("u1")
             encoded = chunk.tobytes() if compressor is None else compressor.encode(data)
             sync(self._store.set(self._key(position), Buffer.from_bytes(encoded)))
 

@@ -9,7 +9,6 @@ from typing import Any, Final
 from dask.core import flatten
 from dask.utils import funcname
 
-from starling._blocks.chunks.netcdf_variables import NetcdfChunks
 from starling._blocks.chunks.zarr_arrays import ZarrChunks
 from starling._blocks.decline import Declined, require
 from starling._blocks.engine.library import TYPES
@@ -74,10 +73,8 @@ def _judge_rule(function: Any, arguments: list[Any], keywords: Any) -> str:
     try:
         require(not (reason := block_functions.why_unknown(name.partition(".")[0])), str(reason))
         if name.startswith("dask.getter"):
-            chunks, _, _ = storage.plan_read(*arguments)
-            if isinstance(chunks, NetcdfChunks):
-                with chunks.open():
-                    pass
+            chunks, selection, _ = storage.plan_read(*arguments)
+            chunks.check_read(selection)
         elif name == "dask.load_store_chunk":
             ZarrChunks(arguments[1])
         elif name == "flox.chunk_reduce":
