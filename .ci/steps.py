@@ -86,7 +86,8 @@ REGULAR = [
         """cargo fmt --all --check; python/check --lint; bench/check; .ci/lint-python target/python docs/site
         .ci/lint-python target/python .ci/cache .ci/{changes,outcomes,pool,runner,rust_packages,steps,times}.py
         .ci/lint-python target/python integration-tests/compat/*.py
-        .ci/lint-python --no-types target/python .ci crates integration-tests/{entities,first-hour,platforms,tests,upgrade}
+        .ci/lint-python --no-types target/python .ci crates
+        .ci/lint-python --no-types target/python integration-tests/{entities,first-hour,platforms,tests,upgrade}
         .ci/deny; .ci/lint-shell""",
         needs=PACKAGES,
     ),

@@ -1,5 +1,6 @@
 """Tests which Rust packages a change affects, on this workspace."""
 
+import json
 import re
 import subprocess
 from pathlib import Path
@@ -46,10 +47,12 @@ def test_files_that_a_package_names_by_a_relative_path_affect_it():
     assert checked >= {"docs/arrays.md", "dashboard/dist/app.js", "bench/src/tpch/queries/q01.sql"}
 
 
+def list_units(options):
+    """Each package of the full build, with its features."""
+    command = 'RUSTC_BOOTSTRAP=1 cargo test --locked -Z unstable-options --unit-graph "${full_selection[@]}"'
+    (graph,) = run(f". .ci/minimal.sh; {command} {options}")
+    return {(unit["pkg_id"], *unit["features"]) for unit in json.loads(graph)["units"]}
+
+
 def test_omitted_tests_change_no_features():
-    tree = '. .ci/minimal.sh; cargo tree --locked --prefix none --format "{p} {f}" "${full_selection[@]}"'
-    whole = {line.removesuffix(" (*)") for line in run(tree)}
-    part = {
-        line.removesuffix(" (*)") for line in run(tree + ' --exclude=bench "${omissible_packages[@]/#/--exclude=}"')
-    }
-    assert part < whole
+    assert list_units('--exclude=bench "${omissible_packages[@]/#/--exclude=}"') < list_units("")

@@ -14,6 +14,8 @@ from waiting import TIMEOUT_SECONDS
 
 from starling import Client, LocalCluster, performance_report, progress
 
+pytestmark = pytest.mark.own_cluster
+
 
 def test_a_client_shows_its_workers_and_dashboard(client: Client) -> None:
     shown = ElementTree.fromstring(client._repr_html_())

@@ -21,6 +21,8 @@ from starling import Client, _os
 from starling._protocol import wire
 from starling._worker import events
 
+pytestmark = pytest.mark.own_cluster
+
 PACKAGE = Path(__file__).parents[2]
 WITHOUT_LINUX = """
 import os, select, socket, time
