@@ -17,6 +17,11 @@ from dask.distributed import Client
 if __name__ == "__main__":
     print("the answer is", Client().submit(abs, -42).result())
 """
+POSTS = """\
+Id,PostTypeId,Body,CreationDate,Score,Tags
+1,1,Why?,2020-01-02 10:00,7,<rust>
+2,2,Because.,2020-01-02 11:00,3,
+"""
 *DEMOS, TEST, PIP_INSTALL, ACTIVATE_DEMO = README["Try it"].commands()
 
 
@@ -76,11 +81,11 @@ def test_the_demos(machine):
     (machine.folder / "demo").write_text(f'exec {shlex.quote(str(ROOT / "demo"))} "$@"')
     (machine.folder / "demo").chmod(0o700)
     (machine.folder / "script.py").write_text(DASK_SCRIPT)
+    (machine.folder / "posts.csv").write_text(POSTS)
     generated, own_posts, own_script = DEMOS
 
-    assert "200,000 posts" in machine.build(generated)
-    (machine.folder / "posts.csv").symlink_to(ROOT / "target/demo/posts.csv")
-    assert "200,000 posts" in machine.build(own_posts)
+    assert generated == "./demo", "the step `demo` runs this command"
+    assert "2 posts" in machine.build(own_posts)
     assert "the answer is 42" in machine.build(own_script)
 
 
