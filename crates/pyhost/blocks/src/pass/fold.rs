@@ -1,4 +1,4 @@
-//! Sums, minima and maxima, with the number of elements that are not NaN, which must be below 2^32.
+//! Sums, products, minima and maxima, with the number of elements that are not NaN, which must be below 2^32.
 //!
 //! `float32` is summed in `float64`, and `float64` with a compensation. So a sum is at least as exact as NumPy's.
 
@@ -8,11 +8,31 @@ use std::slice::{from_raw_parts, from_raw_parts_mut};
 
 use super::Failure;
 use super::elements::Type;
-use super::plan::{Fold, Reduction};
+use super::plan::Reduction;
 use crate::simd::{AlignedVec, vectorized};
 
 /// The number of accumulators that take the elements of a tile in turn. It is the same for all instruction sets.
 pub(super) const LANES: usize = 32;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fold {
+    Sum,
+    Min,
+    Max,
+    Product,
+}
+
+impl Fold {
+    pub(super) fn from_number(number: i64) -> Option<Fold> {
+        match number {
+            1 => Some(Fold::Sum),
+            2 => Some(Fold::Min),
+            3 => Some(Fold::Max),
+            4 => Some(Fold::Product),
+            _ => None,
+        }
+    }
+}
 
 /// A row of accumulators. In each method, `items` has `len` elements of the fold's type.
 pub(super) trait Accumulators {
@@ -46,6 +66,10 @@ pub(super) fn accumulators(reduction: &Reduction) -> Option<Box<dyn Accumulators
         (Fold::Sum, Type::F64, false) => of::<CompensatedSum<false>>(reduction),
         (Fold::Sum, Type::I64 | Type::U64, _) => of::<WrappingSum>(reduction),
         (Fold::Sum, Type::Bool, _) if reduction.values.is_none() => of::<Counting>(reduction),
+        (Fold::Product, Type::F32, false) => of::<BoundedProduct<f32>>(reduction),
+        (Fold::Product, Type::F64, false) => of::<BoundedProduct<f64>>(reduction),
+        (Fold::Product, Type::I64 | Type::U64, false) => of::<WrappingProduct>(reduction),
+        (Fold::Product, ..) => return None,
         (_, Type::F32, true) => extreme::<f32, true>(reduction),
         (_, Type::F32, false) => extreme::<f32, false>(reduction),
         (_, Type::F64, true) => extreme::<f64, true>(reduction),
@@ -102,12 +126,13 @@ impl Number for Flag {
     }
 }
 
-/// The state of a fold is a value, and the rounding error that it lacks.
+/// The state of a fold is a value, and the error that it lacks: a term of a sum, or a factor of a product.
 trait Folding {
     type Item: Number;
     type Value: Number;
     const START: Self::Value;
-    const HAS_ERROR: bool = false;
+    /// `None` if the fold has no error.
+    const START_ERROR: Option<Self::Value> = None;
 
     fn widen(item: Self::Item) -> Self::Value;
     fn add(value: &mut Self::Value, error: &mut Self::Value, other: Self::Value);
@@ -146,7 +171,7 @@ impl<const SKIPS_NAN: bool> Folding for CompensatedSum<SKIPS_NAN> {
     type Item = f64;
     type Value = f64;
     const START: f64 = 0.0;
-    const HAS_ERROR: bool = true;
+    const START_ERROR: Option<f64> = Some(0.0);
 
     #[inline(always)]
     fn widen(item: f64) -> f64 {
@@ -186,6 +211,73 @@ impl Folding for WrappingSum {
     #[inline(always)]
     fn add(value: &mut i64, _: &mut i64, other: i64) {
         *value = value.wrapping_add(other);
+    }
+
+    #[inline(always)]
+    fn finish(value: i64, _: i64) -> i64 {
+        value
+    }
+}
+
+/// Multiplies the factors that grow a product apart from those that shrink it. A partial product in any order lies
+/// between the two. If one leaves the normal range, NumPy's result may depend on its order. Then this fold gives
+/// infinity, on which the caller declines.
+struct BoundedProduct<T>(PhantomData<T>);
+
+macro_rules! bounded_product {
+    ($kind:ident) => {
+        impl Folding for BoundedProduct<$kind> {
+            type Item = $kind;
+            type Value = f64;
+            const START: f64 = 1.0;
+            const START_ERROR: Option<f64> = Some(1.0);
+
+            #[inline(always)]
+            fn widen(item: $kind) -> f64 {
+                item.into()
+            }
+
+            #[inline(always)]
+            fn add(growing: &mut f64, shrinking: &mut f64, factor: f64) {
+                // NaN counts as shrinking, so that it hides no overflow.
+                let grows = factor.abs() >= 1.0;
+                *growing *= std::hint::select_unpredictable(grows, factor, 1.0);
+                *shrinking *= std::hint::select_unpredictable(grows, 1.0, factor);
+            }
+
+            #[inline(always)]
+            fn finish(growing: f64, shrinking: f64) -> $kind {
+                // The factor 2 leaves room for NumPy's rounding.
+                let may_overflow = growing.abs() > Self::widen($kind::MAX / 2.0);
+                let may_underflow = shrinking.abs() < Self::widen($kind::MIN_POSITIVE * 2.0);
+                if may_overflow || may_underflow { $kind::INFINITY } else { (growing * shrinking) as $kind }
+            }
+
+            fn merge_errors(shrinking: &mut f64, other: f64) {
+                *shrinking *= other;
+            }
+        }
+    };
+}
+
+bounded_product!(f32);
+bounded_product!(f64);
+
+struct WrappingProduct;
+
+impl Folding for WrappingProduct {
+    type Item = i64;
+    type Value = i64;
+    const START: i64 = 1;
+
+    #[inline(always)]
+    fn widen(item: i64) -> i64 {
+        item
+    }
+
+    #[inline(always)]
+    fn add(value: &mut i64, _: &mut i64, other: i64) {
+        *value = value.wrapping_mul(other);
     }
 
     #[inline(always)]
@@ -323,7 +415,7 @@ fn add_runs<F: Folding>(
             let (end, group) = (ends.trailing_zeros() as usize + 1, codes[start] as usize);
             if group < values.len() {
                 let (mut value, mut error) = (values[group], errors[group]);
-                let (mut other, mut other_error) = (F::START, F::Value::default());
+                let (mut other, mut other_error) = (F::START, F::START_ERROR.unwrap_or_default());
                 let (pairs, rest) = terms[start..end].as_chunks::<2>();
                 for pair in pairs {
                     F::add(&mut value, &mut error, pair[0]);
@@ -353,8 +445,8 @@ impl<F: Folding> Accumulators for Row<F> {
             || {
                 self.values.fill(F::START);
                 self.counts.fill(0);
-                if F::HAS_ERROR {
-                    self.errors.fill(F::Value::default());
+                if let Some(error) = F::START_ERROR {
+                    self.errors.fill(error);
                 }
             },
         );

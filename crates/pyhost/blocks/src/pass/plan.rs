@@ -3,6 +3,7 @@
 use std::ffi::{c_int, c_void};
 
 use super::elements::Type;
+use super::fold::Fold;
 
 /// NumPy's `PyArrayMethod_StridedLoop`.
 pub(super) type StridedLoop =
@@ -68,13 +69,6 @@ pub(super) struct Reduction {
     pub(super) groups: usize,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fold {
-    Sum,
-    Min,
-    Max,
-}
-
 #[derive(Clone, Copy)]
 pub(super) struct Output {
     pub(super) array: usize,
@@ -89,7 +83,7 @@ impl Plan {
     /// 2. the list of arrays, each with its address, item size and strides;
     /// 3. the list of steps, each with its type, the list of its inputs, and its operation: 0 and an array for a load,
     ///    1 and NumPy's function, context and auxiliary data for a loop, 2 for a cast, or 3 for a selection;
-    /// 4. 0 and the output array; or 1, 2 or 3 for a sum, minimum or maximum, followed by 1 if NaN is skipped, the
+    /// 4. 0 and the output array; or the number of a [`Fold`], followed by 1 if NaN is skipped, the
     ///    array, type and group stride of both the values and the counts, the array of codes, and the number of groups.
     pub(super) fn decode(words: &[i64]) -> Option<Plan> {
         let mut words = Words(words.iter());
@@ -105,7 +99,7 @@ impl Plan {
         let sink = match words.next()? {
             0 => Sink::Store { output: words.index()? },
             fold => Sink::Reduce(Reduction {
-                fold: *[Fold::Sum, Fold::Min, Fold::Max].get(fold as usize - 1)?,
+                fold: Fold::from_number(fold)?,
                 skips_nan: words.next()? == 1,
                 kind,
                 values: words.output()?,
