@@ -247,6 +247,12 @@ function entities(state) {
   return { hosts, undelivered_posts: 14, dead_letters: 3, table_bytes: 120 * MIB, log_bytes: 6 * MIB, lagging: ["gamma"] };
 }
 
+const NATIVE_CALLS = [
+  { function: "mean_chunk", outcome: "native", reason: "", count: 30 },
+  { function: "load_store_chunk", outcome: "declined", reason: "the write has a lock", count: 8 },
+  { function: "getter", outcome: "failed", reason: "OSError: <i>path</i>", count: 2 },
+];
+
 function answer(state, url) {
   const path = url.pathname.replace("/api/v1/", "");
   if (path === "overview") return state;
@@ -257,6 +263,7 @@ function answer(state, url) {
   if (path === "exchanges") return Object.values(state.functions).slice(0, 2).map(({ name, slowest }, at) => ({ task: slowest, name, sources: 200, partitions: 100, partitions_loaded: 100 - 60 * at, nbytes: (4000 - 2400 * at) * MIB, sent: (3000 - 1800 * at) * MIB, spilled: 2500 * MIB, largest: (400 - 355 * at) * MIB, median: 36 * MIB }));
   const hasJobs = Object.keys(state.jobs).length > 0;
   if (path === "computations") return hasJobs ? [{ at_ms: state.at_ms, name: "groupby(<i>day</i>).sum", steps: 5, engine_steps: 4, reason: ".dt.to_period: the engine has no periods" }] : [];
+  if (path.endsWith("/native-calls")) return NATIVE_CALLS;
   if (path === "resumed-runs") return hasJobs ? [{ at_ms: state.at_ms, run: "1", journal: "/scratch/<i>journal</i>", tasks: 10_000, resumed_tasks: 8_120, notes: ["12 inputs changed"] }] : [];
   if (path === "outputs/largest") return { outputs: Object.values(state.functions).slice(0, 10).map(({ name, slowest }, at) => ({ task: slowest, name, nbytes: (24 - at) * MIB, holders: [state.cluster.served_by] })), are_too_many: false };
   if (path === "round-trips") return state.cluster.nodes.map(({ node, is_up }, at) => ({ node, round_trip_us: is_up ? 180 + 70 * at : null }));

@@ -31,6 +31,14 @@ export interface Computation {
   reason: string | null;
 }
 
+/** The calls of a function on a job's blocks that had the same outcome. */
+export interface CallCount {
+  function: string;
+  outcome: "native" | "declined" | "failed";
+  reason: string;
+  count: number;
+}
+
 /** A run of a Python program with a journal. */
 export interface ResumedRun {
   at_ms: number;

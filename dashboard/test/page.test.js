@@ -193,7 +193,7 @@ test("a query that runs is shown with its stages, and its job with its usage", a
   assert.match(await page.locator(".usage").textContent(), /^1.5 of \d+ threads, weight 3, 4 s of task time, job 7$/);
 });
 
-test("a job shows the share of its tasks that are native", async (context) => {
+test("a job shows which calls ran natively, with failures first", async (context) => {
   const { node, page } = await open(context, "empty", { speed: 0 });
   await page.locator(".status.live").waitFor();
   const counts = (some) => ({ waiting: 0, queued: 0, no_worker: 0, processing: 0, memory: 0, erred: 0, released: 0, ...some });
@@ -201,7 +201,8 @@ test("a job shows the share of its tasks that are native", async (context) => {
   const job = { name: "maps", has_client: true, weight: 1, threads: 1, run_us: 0, is_detached: false, data_sets: [], counts: counts({ memory: 1, waiting: 3 }), functions };
   node.tell((update) => (update.jobs = { set: { 7: job }, gone: [] }));
   await page.getByRole("link", { name: "maps" }).click();
-  await page.getByText("75 % of the tasks run natively").waitFor();
+  await page.getByText("30 of 40 calls ran natively").waitFor();
+  assert.deepEqual(await page.locator("tbody tr").first().locator("td").allTextContents(), ["getter", "2", "failed", "OSError: <i>path</i>"]);
 });
 
 test("an old browser gets a sentence", async (context) => {

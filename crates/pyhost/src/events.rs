@@ -19,6 +19,7 @@ use starling_link::NodeLog;
 use starling_runtime::os;
 use tokio::net::UnixDatagram;
 
+use crate::native_calls;
 use crate::worker::PythonWorker;
 
 /// The maximum size of a batch of messages that is logged at once.
@@ -35,6 +36,7 @@ pub(crate) enum Message {
     /// A topic, and a message in base64.
     Event(String, String),
     Log(LogLine),
+    NativeCalls(native_calls::Report),
     /// Requests an acknowledgement with this number once all earlier messages are logged.
     Flush(u64),
 }
@@ -101,6 +103,7 @@ async fn serve(socket: UnixDatagram, node: CurrentNode, process: u32) {
             match serde_json::from_slice(&packet[..length]) {
                 Ok(Message::Event(topic, message)) => events.entry(topic).or_default().push(message),
                 Ok(Message::Log(line)) => worker.log.push(line),
+                Ok(Message::NativeCalls(report)) => worker.native_calls.receive(&node, report),
                 Ok(Message::Flush(number)) => flush = Some(number),
                 Err(error) => tracing::warn!(%error, "an event of a Python process cannot be read"),
             }
@@ -119,7 +122,7 @@ async fn serve(socket: UnixDatagram, node: CurrentNode, process: u32) {
     }
 }
 
-async fn log_from_node(
+pub(crate) async fn log_from_node(
     node: CurrentNode,
     topic: &str,
     messages: &[String],

@@ -22,6 +22,7 @@ mod kernels;
 mod layout_tests;
 mod loans;
 mod memory;
+mod native_calls;
 mod outcome;
 mod plugins;
 mod pool;

@@ -187,6 +187,7 @@ impl TaskPipeline for PrefetchQueue {
             return false;
         }
         let (number, siblings) = (process.next_task_number(), Trailer::of(&call, &inputs).siblings);
+        process.task_jobs.record(number, task.job);
         let inputs = process.bundles.abbreviate(&call, &inputs);
         let Some(mut message) = encode_task(number, &call, &inputs, &process.input_ids) else { return false };
         let mut state = self.state();

@@ -18,6 +18,7 @@ use crate::fork_server::SlotProcess;
 use crate::inputs::InputIds;
 use crate::loans::Loans;
 use crate::memory::ProcessMemory;
+use crate::native_calls::TaskJobs;
 use crate::profile::ProfileSocket;
 use crate::setup::SetupProgress;
 use crate::shutdown;
@@ -39,6 +40,7 @@ pub(crate) struct Process {
     pub(crate) allocation: Allocation,
     /// The number of the last task.
     last_task: AtomicU64,
+    pub(crate) task_jobs: Arc<TaskJobs>,
     /// The number of running tasks, excluding suspended ones.
     running: AtomicUsize,
     /// The number of suspended tasks that keep other tasks from starting here.
@@ -109,6 +111,7 @@ impl Process {
             worker,
             allocation: Allocation::default(),
             last_task: AtomicU64::new(0),
+            task_jobs: Arc::default(),
             running: AtomicUsize::new(0),
             exclusive_waits: AtomicUsize::new(0),
             has_abandoned_task: AtomicBool::new(false),

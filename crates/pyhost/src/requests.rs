@@ -8,7 +8,9 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use starling_client::{CurrentNode, PythonHandler};
 use starling_core::failure::FailureCause;
+use starling_core::ids::JobId;
 use starling_runtime::task::inventory;
+use tokio::runtime::Handle;
 
 use crate::error::HostError;
 use crate::events::LogLine;
@@ -49,6 +51,8 @@ pub(crate) enum Request {
     Inspect { query: String },
     /// Like `Restart`, but running tasks are killed, and start again.
     KillAndRestart,
+    /// Publishes the worker's counts for this job now. A node before protocol 13 has none, and answers `Failed`.
+    PublishNativeCalls { job: JobId },
 }
 
 impl Request {
@@ -119,6 +123,7 @@ fn execute(node: &CurrentNode, request: Request) -> Result<Answer, HostError> {
                 return Ok(Answer::Returned { value, is_dropped: false });
             }
         }
+        Request::PublishNativeCalls { job } => Handle::current().block_on(worker.native_calls.publish(node, job)),
         Request::Log => return Ok(Answer::Log(worker.log.lines())),
     }
     Ok(Answer::Done)

@@ -202,6 +202,7 @@ impl Slot {
         let mut hello = crate::worker::describe_local_worker(node);
         hello["protocol"] = json!(PROTOCOL);
         hello["counts_steps"] = json!(true);
+        hello["process_number"] = json!(self.process.worker.native_calls.add_process(&self.process.task_jobs));
         hello["node"] = json!(node.node().hex());
         hello["task_devices"] = json!(allocated_ids(&self.process.allocation, self.process.worker.devices()));
         let started = Instant::now();
@@ -359,6 +360,9 @@ impl Slot {
         host: Option<&PythonHost>,
     ) -> Result<(), HostError> {
         let (task, trailer) = (self.process.next_task_number(), Trailer::of(call, inputs));
+        if let Some(current) = current_task() {
+            self.process.task_jobs.record(task, current.task.job);
+        }
         self.begin_task(task)?;
         // The executor reports a timeout like a cancellation, and the task must stop then.
         self.grace =

@@ -15,6 +15,7 @@ use crate::address;
 use crate::events::WorkerLog;
 use crate::interpreter::{python_of, version_of};
 use crate::memory::WorkerMemory;
+use crate::native_calls::NativeCalls;
 use crate::plugins::sync::PluginSync;
 use crate::pool::PythonHost;
 use crate::setup::{SetupLog, SetupProgress};
@@ -32,6 +33,7 @@ pub(crate) struct PythonWorker {
     pub(crate) thread_setup: Arc<SetupProgress>,
     pub(crate) plugins: PluginSync,
     pub(crate) log: WorkerLog,
+    pub(crate) native_calls: NativeCalls,
     pub(crate) siblings: SiblingGroups,
     /// `None` without a memory limit, or without processes.
     pub(crate) memory: Option<Arc<WorkerMemory>>,
@@ -50,6 +52,7 @@ impl PythonWorker {
             thread_setup: Arc::default(),
             plugins: PluginSync::default(),
             log: WorkerLog::default(),
+            native_calls: NativeCalls::default(),
             siblings: SiblingGroups::default(),
             memory,
             shared_cores: OnceLock::new(),

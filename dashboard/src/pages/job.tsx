@@ -5,6 +5,7 @@ import { get } from "../api";
 import { count, duration, percent, things } from "../format";
 import { arrange, finishedPart, mainState, size, text } from "../graph";
 import { done, model, remaining, unfinished } from "../model";
+import { NativeCalls } from "../native";
 import { Card, FunctionName, Legend, Progress } from "../parts";
 import { Rows } from "../rows";
 
@@ -23,9 +24,6 @@ export function JobPage({ data, rest: id }: { data: Overview; rest: string }) {
   const finished = done(job.counts, job);
   const total = finished + unfinished(job.counts) + job.counts.erred;
   const left = remaining(id, job);
-  const native = Object.entries(job.functions)
-    .filter(([name]) => name.endsWith(" (native)"))
-    .reduce((sum, [, counts]) => sum + done(counts) + unfinished(counts) + counts.erred, 0);
   const owner = job.is_detached ? "It is detached, and runs without a client." : job.has_client ? "Its client is connected." : "Its client has disconnected.";
   return (
     <>
@@ -35,7 +33,6 @@ export function JobPage({ data, rest: id }: { data: Overview; rest: string }) {
       <p>
         {percent(finished, total)} done: {count(finished)} of {things(total, "task")}
         {left !== undefined && unfinished(job.counts) > 0 && `, about ${duration(left)} left`}. {owner}
-        {native > 0 && ` ${percent(Math.min(native, total), total)} of the tasks run natively on blocks of arrays.`}
         {job.data_sets.length > 0 && ` Data sets: ${job.data_sets.join(", ")}.`}
       </p>
       <Progress counts={job.counts} done={finished} />
@@ -63,6 +60,7 @@ export function JobPage({ data, rest: id }: { data: Overview; rest: string }) {
           )}
         />
       </Card>
+      {model.connection !== "report" && <NativeCalls key={id} job={id} />}
       <JobGraph id={id} />
     </>
   );

@@ -43,6 +43,7 @@ pub(super) enum JsonRequest {
     Topic { request: TopicRequest },
     WorkerLogs { workers: Vec<String> },
     SchedulerLog,
+    PublishNativeCalls,
     Exchanges,
     TaskStream { since: Option<u64> },
     RetireWorkers { workers: Vec<String> },
@@ -164,6 +165,11 @@ impl Session {
             JsonRequest::Topic { request } => request.answer(&cluster).await.map_err(|error| error.to_string()),
             JsonRequest::WorkerLogs { workers } => Ok(logs::worker_logs(&cluster, workers).await),
             JsonRequest::SchedulerLog => Ok(logs::scheduler_log(&cluster).await),
+            JsonRequest::PublishNativeCalls => {
+                let job = cluster.job();
+                plugins::broadcast(&cluster, &Request::PublishNativeCalls { job }).await?;
+                Ok(job.0.into())
+            }
             JsonRequest::Exchanges => Ok(json!(cluster.exchanges().await.map_err(to_message)?)),
             JsonRequest::TaskStream { since } => self.task_stream(since).await.map_err(to_message),
             JsonRequest::Restart => Ok(self.restart().await?.into()),
