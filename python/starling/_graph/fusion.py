@@ -2,6 +2,8 @@
 
 Output sizes are unknown, so only a group's first step may have external inputs. The group then runs where and when that
 step would, and transfers no additional data.
+
+A retry repeats all steps. So a known write is the last step of its group, and does not follow a read.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ from typing import Any, Final
 
 from dask import config
 
+from starling._dask_compat.effects import Effect, EffectFinder
 from starling._dask_compat.graphs import TASK_CLASSES, Alias
 from starling._graph.graph import PLACEMENT_OPTIONS, STEP_OPTIONS, TaskGraph
 from starling._graph.target import Target
@@ -27,6 +30,10 @@ _TASKS_PER_THREAD_MIN: Final = 8
 """Fusing branches serializes them, so it requires that the layer still has this many tasks per thread."""
 
 
+def is_fusion_active() -> bool:
+    return config.get("optimization.fuse.active", None) is not False
+
+
 def fusible_keys(graph: TaskGraph, target: Target) -> set[Any]:
     """The tasks that may be merged with any other of them."""
     fusible, own_options = _find_fusible(graph, target)
@@ -37,7 +44,7 @@ def _find_fusible(graph: TaskGraph, target: Target) -> tuple[set[Any], dict[Any,
     """The tasks of arrays, frames and bags that may run anywhere, and the step options of those whose annotations
     differ from the call's options. Delayed calls, whose keys are strings, are never fused."""
     # Plugins observe each key.
-    if target.session.keys.are_sent or config.get("optimization.fuse.active", None) is False:
+    if target.session.keys.are_sent or not is_fusion_active():
         return set(), {}
     has_limits = any(graph.options.get(it) or graph.annotations.get(it) for it in ("retries", "task_timeout"))
     if has_limits and not target.counts_steps():
@@ -66,7 +73,34 @@ def fuse_tasks(graph: TaskGraph, target: Target) -> None:
         # A group ends where the options change.
         options_of = own_options.get
         ends |= {it for key, sources in inputs.items() for it in sources if options_of(it) != options_of(key)}
-    graph.groups = find_groups(inputs, fusible, ends, functools.cache(target.expected_threads))
+    count_threads = functools.cache(target.expected_threads)
+    graph.groups = find_groups(inputs, fusible, ends, count_threads)
+    while cuts := _find_cuts_at_writes(graph, inputs):
+        ends |= cuts
+        graph.groups = find_groups(inputs, fusible, ends, count_threads)
+
+
+def _find_cuts_at_writes(graph: TaskGraph, inputs: Mapping[Any, Collection[Any]]) -> set[Any]:
+    """The inner steps of `graph.groups` at which a group has to end."""
+    finder = EffectFinder()
+    # One task of a layer tells whether its tasks write.
+    examples = {step[0]: step for step in itertools.chain.from_iterable(graph.groups.values())}
+    writing_layers = {layer for layer, step in examples.items() if finder.of_task(graph.nodes[step]) is Effect.WRITES}
+    if not writing_layers:
+        return set()
+
+    def may_read_target(step: Any) -> bool:
+        effect = finder.of_task(graph.nodes[step])
+        # Arrays are updated in place, and any function may read one. Frames and bags are written to new files.
+        return effect is Effect.READS or (effect is not Effect.COMPUTES and graph.block_bytes > 0)
+
+    cuts: set[Any] = set()
+    for *inner, last in graph.groups.values():
+        cuts.update(step for step in inner if step[0] in writing_layers)
+        # If the write fails halfway, its retry must get the same block, and not read what it has changed.
+        if last[0] in writing_layers and any(map(may_read_target, inner)):
+            cuts.update(inputs[last])
+    return cuts
 
 
 def _inputs_of_tasks(graph: TaskGraph) -> dict[Any, Collection[Any]]:
