@@ -45,7 +45,7 @@ from starling.future import DoneAndNotDoneFutures, Future, as_completed, futures
 from starling.local_cluster import LocalCluster
 from starling.lock import Lock, Semaphore
 from starling.multi_lock import MultiLock
-from starling.native import explain
+from starling.native import explain, native_calls
 from starling.plugins import (
     CondaInstall,
     Environ,
@@ -162,6 +162,7 @@ __all__ = [
     "get_devices",
     "get_task_stream",
     "get_worker",
+    "native_calls",
     "performance_report",
     "progress",
     "read_only",

@@ -178,6 +178,7 @@ def _submit_lowered(
     has_named_layer = not all(map(has_token, lowered.layer_names))
     tasks = TaskGraph(lowered.graph, wanted, lowered.annotations, options, keeps_futures, has_named_layer)
     tasks.block_bytes = lowered.block_bytes
+    tasks.has_separate_outcomes = staging is not Staging.BLOCKING
     target = Target(client, is_local=type(client.cluster) is LocalCluster)
     with paused_gc():
         client._journal().plan_graph(tasks, target)

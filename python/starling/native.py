@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
+import sys
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from starling._core import open_clients
+
+if TYPE_CHECKING:
+    from starling.client import Client
 
 
 class _Text(str):
@@ -14,18 +18,60 @@ class _Text(str):
         return str(self)
 
 
-def _has_blocks(collection: Any) -> bool:
-    from dask.base import is_dask_collection
+class CallCount(NamedTuple):
+    """How often workers have called a function on blocks with the same outcome. See :func:`native_calls`.
 
-    return is_dask_collection(collection) and (
-        hasattr(collection, "chunksize") or hasattr(type(collection), "chunksizes")
-    )
+    Examples
+    --------
+    >>> CallCount("load_store_chunk", "declined", "the write has a lock", calls=8).outcome
+    'declined'
+    """
+
+    function: str
+    outcome: Literal["native", "declined", "failed"]
+    """After `declined` and `failed`, the library's own function has given the result."""
+    reason: str
+    """Empty for native calls."""
+    calls: int
+
+
+def native_calls(client: Client | None = None) -> list[CallCount]:
+    """Returns what has really run natively on the blocks of a client's arrays, and why the rest has not.
+
+    The counts cover all computations of the client so far, with repeated attempts. Failures come first, and then the
+    most frequent calls. Tasks that Starling leaves as they are, such as those of small blocks, are not counted.
+
+    Parameters
+    ----------
+    client
+        By default, the default client.
+
+    Raises
+    ------
+    ValueError
+        There is no client.
+
+    Examples
+    --------
+    >>> import dask.array as da
+    >>> total = (da.ones((800, 400), chunks=400) * 2).sum().compute(scheduler=client)
+    >>> [row for row in native_calls(client) if row.outcome == "failed"]
+    []
+    """
+    from starling._blocks.counts import fetch_counts
+
+    client = client or open_clients.default()
+    if client is None:
+        raise ValueError("there is no default client: pass the one that has run the computation")
+    rows = [CallCount(*kind, count) for kind, count in fetch_counts(client._session).items()]
+    return sorted(rows, key=lambda row: (row.outcome != "failed", -row.calls, row))
 
 
 def explain(*collections: Any) -> str:
     """Explains which parts of a computation would run natively, and why the rest would not.
 
-    For frames it shows the SQL of the engine. For arrays and xarray objects it lists the functions of their blocks.
+    For frames it shows the SQL of the engine. For arrays and xarray objects it lists the functions of their blocks, as
+    the native steps decide for blocks of zeros, and says where only the run can tell. See also :func:`native_calls`.
 
     The collections are not computed, and no client is needed. The plan depends on the `starling.native` Dask setting,
     on the installed Dask and pandas, and on whether the default client's `starling` binary includes SQL.
@@ -33,7 +79,7 @@ def explain(*collections: Any) -> str:
     Parameters
     ----------
     *collections
-        Dask DataFrames, Series or scalars, or else Dask arrays and xarray objects, that would be computed together.
+        Dask collections or xarray objects that would be computed together.
 
     Raises
     ------
@@ -45,18 +91,47 @@ def explain(*collections: Any) -> str:
     >>> import dask.datasets
     >>> plan = explain(dask.datasets.timeseries().groupby("name").x.mean())
     """
-    from starling._frames.settings import engine_status
+    from dask.base import is_dask_collection
+
     from starling._settings.native import Mode, read_settings
 
     if read_settings().mode is Mode.OFF:
         return _Text("Python: everything\n  reason: starling.native is off")
-    if collections and all(map(_has_blocks, collections)):
-        from starling._blocks.graph import explain as blocks
+    frames = []
+    others = []
+    for collection in collections:
+        if type(collection).__module__.startswith("dask.dataframe") or hasattr(type(collection), "expr"):
+            frames.append(collection)
+        elif is_dask_collection(collection):
+            others.append(collection)
+        else:
+            raise TypeError(
+                f"explain takes Dask collections, such as frames and arrays, not a {type(collection).__name__}"
+            )
+    sections = []
+    if frames or not others:
+        sections.append(_explain_frames(frames))
+    if others:
+        sections.append(_explain_blocks(others))
+    return _Text("\n".join(sections))
 
-        return _Text(blocks.explain(collections))
+
+def _explain_frames(frames: list[Any]) -> str:
+    from starling._frames.settings import engine_status
+
     client = open_clients.default()
     if reason := engine_status() or (client and client._session.no_sql_reason):
-        return _Text(f"Python: everything\n  reason: {reason}")
+        return f"Python: everything\n  reason: {reason}"
     from starling._frames import compute
 
-    return _Text(compute.explain(list(collections), client))
+    return compute.explain(frames, client)
+
+
+def _explain_blocks(collections: list[Any]) -> str:
+    """A delayed call may take arrays, as that of `to_zarr(compute=False)` does."""
+    are_bags = all(type(collection).__module__.startswith("dask.bag") for collection in collections)
+    if are_bags or "dask.array" not in sys.modules:
+        return "Python: everything\n  reason: only data frames and arrays have native steps"
+    from starling._blocks.explain import report
+
+    return report.explain(collections)

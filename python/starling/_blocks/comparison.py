@@ -10,13 +10,14 @@ is a few ulps of the sum of the terms' magnitudes. An input that is no term of a
 from __future__ import annotations
 
 import copy
-import enum
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
+
+from starling._dask_compat.known_functions import Rounding
 
 Array = NDArray[Any]
 
@@ -26,18 +27,6 @@ _REFERENCE_ULPS_MIN: Final = 4096
 """The reference in `float64` has errors too: these, which cover a fit, and one more for each term."""
 _RANDOM_PROBES: Final = 4
 """One random change of the terms may cancel by chance."""
-
-
-class Rounding(enum.Enum):
-    """Why the floats of a rule may differ from those of its original."""
-
-    EXACT = enum.auto()
-    REDUCTION = enum.auto()
-    """It combines the elements of its first argument in another order. That is a block, or has partial results."""
-    WEIGHTED_SUM = enum.auto()
-    """It sums the products of its arrays in another order."""
-    FIT = enum.auto()
-    """It solves a problem of least squares, which its arrays state, by another method."""
 
 
 class OriginalCall(NamedTuple):

@@ -2,18 +2,26 @@
 
 from __future__ import annotations
 
+import importlib
+
 from starling._blocks import settings
+from starling._dask_compat.known_functions import register_with_numpy
 from starling._graph.fusion import fusible_keys
 from starling._graph.graph import TaskGraph
 from starling._graph.target import Target
 from starling._settings.native import Mode, read_settings
 
+# Other passes read these records too, also for a graph that gets no fast blocks.
+register_with_numpy(lambda: importlib.import_module("starling._blocks.rules"))
+
 
 def rewrite_blocks(graph: TaskGraph, target: Target) -> None:
     """Fuses the tasks of arrays, and lets their workers apply the rules."""
     if graph.block_bytes and not settings.why_not_applied(graph.block_bytes, len(graph.nodes)):
+        from starling._blocks.graph.planning import plan_fusion
         from starling._blocks.graph.rewriting import Rewriter
 
         fusible = () if graph.saver.observes_tasks else fusible_keys(graph, target)
+        plan = plan_fusion(graph, fusible, target.expected_threads)
         compares = read_settings().mode is Mode.COMPARE
-        Rewriter(graph, fusible, settings.elements_min(), compares, target.expected_threads).rewrite()
+        Rewriter(graph, plan, settings.elements_min(), compares).rewrite()

@@ -3,42 +3,82 @@
 from __future__ import annotations
 
 import importlib
-from typing import Any, TypeAlias
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from starling._protocol.portable_functions import PortableFunction
 
-Call: TypeAlias = tuple[tuple[int, ...], tuple[str, ...], tuple[int, ...], int]
-"""Its items are:
+StoredCall: TypeAlias = tuple[tuple[int, ...], tuple[str, ...], tuple[int, ...], int]
+StoredProgram: TypeAlias = tuple[tuple[StoredCall, ...], tuple[int, ...], tuple[int, ...], int, bool]
+"""The fields of a `Program` in plain tuples, which a worker of any release can load."""
 
-1. the registers of the function and its arguments. The first registers have the task's values, and each call adds one;
-2. the keywords of the last arguments;
-3. the registers that no later call needs;
-4. the number of calls that take its result, or -1 if the function is not known, and so may change any array.
-"""
-Program: TypeAlias = tuple[tuple[Call, ...], tuple[int, ...], tuple[int, ...], int, bool]
-"""Its items are:
+NO_RESULT: Final = -1
+"""In place of a register, for a part of the output that is `None`."""
+UNKNOWN_USES: Final = -1
 
-1. the calls;
-2. the registers of the results. -1 stands for `None`;
-3. those among them that only programs take;
-4. the number of elements from which rules apply;
-5. whether to compare the rules with their originals.
-"""
+
+class Call(NamedTuple):
+    """The first registers have the task's values, and each call adds one."""
+
+    operands: tuple[int, ...]
+    """The registers of the function and its arguments."""
+    keywords: tuple[str, ...]
+    """The names of the last arguments."""
+    released: tuple[int, ...]
+    """The registers that no later call needs."""
+    uses: int
+    """The number of calls that take its result, or `UNKNOWN_USES` for a call that may do anything."""
+
+    @property
+    def function(self) -> int:
+        return self.operands[0]
+
+    @property
+    def is_known(self) -> bool:
+        return self.uses != UNKNOWN_USES
+
+    def arguments(self, registers: Sequence[object]) -> tuple[list[object], dict[str, object]]:
+        values = [registers[register] for register in self.operands[1:]]
+        positional_count = len(values) - len(self.keywords)
+        return values[:positional_count], dict(zip(self.keywords, values[positional_count:], strict=True))
+
+
+class Program(NamedTuple):
+    calls: tuple[Call, ...]
+    results: tuple[int, ...]
+    """Their registers."""
+    private_results: tuple[int, ...]
+    """Those among them that only programs take."""
+    size_min: int
+    """The number of elements from which rules apply."""
+    compares: bool
+    """True if each rule is compared with its original."""
+
+    @classmethod
+    def load(cls, stored: StoredProgram) -> Program:
+        calls, results, private_results, size_min, compares = stored
+        return cls(tuple(map(Call._make, calls)), results, private_results, size_min, compares)
+
+    def store(self) -> StoredProgram:
+        calls = tuple((call.operands, call.keywords, call.released, call.uses) for call in self.calls)
+        return calls, self.results, self.private_results, self.size_min, self.compares
 
 
 @PortableFunction
-def run_program(program: Program, *values: Any) -> Any:
+def run_program(program: StoredProgram, *values: Any) -> Any:
     """Returns the only result, or the tuple of several. A worker of an earlier release runs the original functions."""
     if hasattr(importlib.import_module("starling._protocol.wire"), "KERNELS"):
         return importlib.import_module("starling._blocks.interpreter").interpret(program, values)
+    # That worker lacks the classes above.
+    calls, result_registers, *_ = program
     registers = list(values)
-    for operands, keywords, released, _ in program[0]:
+    for operands, keywords, released, _uses in calls:
         function, *args = map(registers.__getitem__, operands)
         named = dict(zip(keywords, args[len(args) - len(keywords) :], strict=True))
         registers.append(function(*args[: len(args) - len(keywords)], **named))
         for at in released:
             registers[at] = None
-    results = tuple(None if at < 0 else registers[at] for at in program[1])
+    results = tuple(None if at < 0 else registers[at] for at in result_registers)
     return results if len(results) > 1 else results[0]
 
 
@@ -53,7 +93,8 @@ def load_partial(narrow: dict[str, Any]) -> Any:
             return type(item)(map(load, item))
         if type(item) is not slice:
             return item
-        array = item.start.transpose(item.stop)
-        return lazy.widen(array, item.step) if lazy else array.astype(item.step, copy=False)
+        stored, axes, dtype = item.start, item.stop, item.step
+        array = stored.transpose(axes)
+        return lazy.widen(array, dtype) if lazy else array.astype(dtype, copy=False)
 
     return (lazy.Partial if lazy else dict)({name: load(item) for name, item in narrow.items()})

@@ -11,6 +11,7 @@ from typing import Any, Final
 from starling._dask_compat import block_functions
 from starling._dask_compat.flat_tasks import flatten_with_keys
 from starling._dask_compat.function_names import WRITERS, name_of, named_object
+from starling._dask_compat.known_functions import record_of
 from starling._dask_compat.lazy_tasks import ChainTask, LayerTask
 from starling._protocol import serialization
 
@@ -143,7 +144,7 @@ def _of_function(function: Any) -> Effect:
         return effect
     module, package = str(getattr(function, "__module__", None)), name.partition(":")[0]
     computes = (
-        block_functions.name_of(function)
+        record_of(function)
         or (name == "dask:methodcaller" and function.method in _METHODS)
         or (named_object(function) is function and (module in _COMPUTING_MODULES or package == "flox"))
         or (isinstance(function, type) and package in ("builtins", "numpy"))

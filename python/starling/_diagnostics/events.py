@@ -24,11 +24,19 @@ from starling._protocol.call_format import StandIn
 
 Event: TypeAlias = tuple[float, Any]
 """A Unix timestamp and a message."""
+_Decoder: TypeAlias = Callable[[object], list[Any]]
 Handler: TypeAlias = Callable[[Event], object]
 
 _KEYS_TOPIC: Final = "starling.python.keys"
 """An internal topic whose last event says whether any plugin needs task keys."""
-_INTERNAL_TOPICS: Final = (_KEYS_TOPIC, NOTICE_TOPIC, COMPUTATIONS_TOPIC, RESUME_TOPIC, event_format.JOURNAL_TOPIC)
+_INTERNAL_TOPICS: Final = (
+    _KEYS_TOPIC,
+    NOTICE_TOPIC,
+    COMPUTATIONS_TOPIC,
+    RESUME_TOPIC,
+    event_format.JOURNAL_TOPIC,
+    event_format.NATIVE_CALLS_TOPIC,
+)
 _EVENTS_MAX: Final = 1000
 _CLOSE_SECONDS: Final = 3.0
 """How long a closing client may spend handling the remaining events."""
@@ -49,6 +57,12 @@ def read(session: Session, topic: str) -> tuple[Event, ...]:
     return tuple(events[-_EVENTS_MAX:])
 
 
+def read_texts(session: Session, topic: str) -> list[str]:
+    """The last messages of an internal topic that has JSON instead of pickles, oldest first."""
+    events, _ = _read_after(session, topic, 0, event_format.texts_in)
+    return [text for _, text in events]
+
+
 class EventReader:
     """Reads the events of all topics from now on."""
 
@@ -65,14 +79,16 @@ class EventReader:
         return found
 
 
-def _read_after(session: Session, topic: str, after: int) -> tuple[list[Event], int]:
+def _read_after(
+    session: Session, topic: str, after: int, decode: _Decoder = event_format.decode
+) -> tuple[list[Event], int]:
     """The events that follow the one with this number, and the number after which to continue."""
     events: list[Event] = []
     last = _last_event_number(session, topic)
     # A new scheduler restarts its count.
     after = after if after <= last else 0
     while after < last and (page := _page_request(session, topic, after, waits=False).send_and_wait()):
-        events += _events_in(page)
+        events += _events_in(page, decode)
         after = page[-1][0]
     return events, after
 
@@ -85,8 +101,8 @@ def _page_request(session: Session, topic: str, after: int, waits: bool) -> RpcR
     return RpcRequest(session, "topic", {"request": {"read": {"topic": topic, "after": after, "waits": waits}}})
 
 
-def _events_in(page: list[Any]) -> list[Event]:
-    return [(at, message) for _, at, event in page for message in event_format.decode(event)]
+def _events_in(page: list[Any], decode: _Decoder = event_format.decode) -> list[Event]:
+    return [(at, message) for _, at, event in page for message in decode(event)]
 
 
 @dataclasses.dataclass(eq=False)

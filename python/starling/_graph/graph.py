@@ -86,6 +86,8 @@ class TaskGraph:
     scattered: list[Task] = dataclasses.field(default_factory=list)
     """The large values that this and earlier stages have sent."""
     saver: OutputSaver = dataclasses.field(default_factory=OutputSaver)
+    has_separate_outcomes: bool = False
+    """True if each wanted key may finish, fail or be cancelled by itself. A blocking `compute` has one outcome."""
 
     existing: dict[Key, Task] = dataclasses.field(default_factory=dict)
     """The keys that stand for tasks on the cluster. Set by `look_up_futures`, and extended by `bind_inputs`."""

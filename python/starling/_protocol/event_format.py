@@ -13,6 +13,8 @@ from starling._protocol import plain_pickles
 
 JOURNAL_TOPIC: Final = "starling.python.journal"
 """The topic on which a worker reports that it has stopped saving results."""
+NATIVE_CALLS_TOPIC: Final = "starling.python.native-calls"
+"""The topic on which workers publish their counts of native calls, as JSON."""
 _BATCH: Final = "starling.python"
 _MESSAGE_BYTES_MAX: Final = 48_000
 _TOPIC_BYTES_MAX: Final = 256
@@ -48,6 +50,12 @@ def decode(event: Any) -> list[Any]:
         except (TypeError, ValueError) as error:
             logging.getLogger("starling.client").warning("an event is dropped: %s", error)
     return messages
+
+
+def texts_in(event: object) -> list[str]:
+    """The messages in an event, as they were logged."""
+    batch = event.get(_BATCH) if isinstance(event, dict) else None
+    return batch if isinstance(batch, list) else []
 
 
 def plain(value: Any) -> Any:

@@ -236,6 +236,7 @@ class StagedGraph:
             retained=graph.retained,
             scattered=graph.scattered,
             saver=graph.saver,
+            has_separate_outcomes=graph.has_separate_outcomes,
         )
 
     def _culled(self, wanted: Collection[Key]) -> TaskGraph:

@@ -12,7 +12,7 @@ import select
 import socket
 import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from starling import _os
@@ -82,6 +82,10 @@ class EventSocket:
         """Adds a line to the worker's log."""
         text = event_format.shorten(text, _LINE_CHARACTERS_MAX).encode(errors="replace").decode()
         self._send({"log": {"at_ms": int(time.time() * 1000), "level": level, "text": text}})
+
+    def report_native_calls(self, process: int, task: int, calls: Sequence[object]) -> None:
+        """Unlike with an event, the task's result does not wait for this."""
+        self._write({"native_calls": {"process": process, "task": task, "calls": calls}})
 
     def flush(self) -> None:
         """Waits until the cluster has received everything sent, so that a task's events arrive before its result."""

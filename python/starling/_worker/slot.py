@@ -19,7 +19,7 @@ import sys
 import threading
 import traceback
 import types
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from starling import errors
@@ -31,7 +31,7 @@ from starling._core.task_context import get_worker as get_worker
 from starling._protocol import bundle_format, call_bundles, call_format, pinned_results, task_keys, wire
 from starling._protocol.read_only import ReadOnly
 from starling._protocol.wire import Connection, Frame, Received, Value
-from starling._worker import heap, input_cache, job_signals, lifeline, profiler, received_bundles, stack_history
+from starling._worker import events, heap, input_cache, job_signals, lifeline, profiler, received_bundles, stack_history
 from starling._worker.actor_host import ActorHost
 from starling._worker.events import notify_sender, to_node
 from starling._worker.failures import raised_frame, reschedule_request
@@ -82,6 +82,7 @@ class Slot:
         # The numbers of the last task that has reported a step and of that step, by thread id.
         self._steps: dict[int, tuple[int, int]] = {}
         self._hello: dict[str, Any] = {}
+        self._process_number: int | None = None
         self._preload_variables: dict[str, str] = {}
         self._environments: EnvironmentProcesses | None = None
         self.worker = Worker({})
@@ -156,6 +157,7 @@ class Slot:
             return frame.number, Value(frame.body, frame.descriptor), inputs
         elif frame.kind == wire.HELLO:
             self._hello = json.loads(frame.body)
+            self._process_number = self._hello.get("process_number")
             self.worker = Worker(self._hello)
             plugin_host.node_process = self._hello.get("node_process", plugin_host.node_process)
             heap.keep_freed_memory(self.worker.memory_limit, self.worker.nthreads)
@@ -250,6 +252,12 @@ class Slot:
             last_number, last_step = self._steps.get(thread, (None, 0))
             _, step = self._steps[thread] = number, last_step + 1 if last_number == number else 0
             self._connection.write(wire.encode_frame(Frame(wire.STEP, 0, number, step.to_bytes(4, "little"), -1)), -1)
+
+    def report_native_calls(self, calls: Sequence[object]) -> None:
+        """See `_blocks/counts.py`. A node before protocol 13 gives its processes no number, and takes no reports."""
+        task = self._running.get(threading.get_ident())
+        if self._process_number is not None and task is not None:
+            events.current().report_native_calls(self._process_number, task, calls)
 
     def add_modules(self, bundle: bundle_format.Bundle) -> None:
         """Gives the task on this thread, if any, those modules of a bundle that it has in no version."""

@@ -262,7 +262,9 @@ class ThreadSlot(slot.Slot):
 
     def _handle_frame(self, frame: Frame) -> Call | None:
         if frame.kind == wire.HELLO:
-            self._thread_worker = self._host.worker(json.loads(frame.body))
+            hello = json.loads(frame.body)
+            self._process_number = hello.get("process_number")
+            self._thread_worker = self._host.worker(hello)
             self.worker = self._thread_worker.info
             thread_context.worker.set(self._thread_worker)
         elif frame.kind == wire.PROFILE:

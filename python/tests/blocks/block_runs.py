@@ -2,11 +2,14 @@
 
 import collections
 import contextlib
+import dataclasses
+import importlib
 import logging
 import os
 import pickle
 import types
 import warnings
+from unittest import mock
 
 import dask
 import numpy as np
@@ -14,10 +17,14 @@ from dask.core import flatten
 
 import starling.dask
 from starling import Client, _os
-from starling._blocks import interpreter
+from starling._blocks import checks, interpreter
+from starling._blocks.dispatch import Dispatcher
 from starling._blocks.engine.passes import force
+from starling._blocks.rules.partials import COMPOSED
 from starling._core import kernel_library
 from starling._dask_compat import graphs
+from starling._dask_compat.block_functions import helper_of
+from starling._dask_compat.known_functions import UFUNC, Access, Check, all_records, find_function
 from starling._graph import culling, order, splitting
 from starling._graph.graph import TaskGraph
 
@@ -48,28 +55,28 @@ def load_kernels():
 @contextlib.contextmanager
 def outcomes():
     """Yields the numbers of calls that each rule has replaced, and under `failed` the errors that it has caught."""
-    counts, apply, logger = collections.Counter(), interpreter._Interpreter._apply, logging.getLogger("starling.blocks")
+    counts, apply, logger = collections.Counter(), Dispatcher._apply, logging.getLogger("starling.blocks")
     counts.failed = []
 
     def counted(self, rule, *args):
         result = apply(self, rule, *args)
-        counts[rule.replace.__name__] += 1
+        counts[getattr(rule.replace, "func", rule.replace).__name__] += 1
         return result
 
     handler = logging.Handler()
     handler.emit = lambda record: record.exc_info and counts.failed.append(handler.format(record))
-    interpreter._Interpreter._apply, level = counted, logger.level
+    Dispatcher._apply, level = counted, logger.level
     logger.addHandler(handler), logger.setLevel(logging.DEBUG)
     try:
         yield counts
     finally:
-        interpreter._Interpreter._apply = apply
+        Dispatcher._apply = apply
         logger.removeHandler(handler), logger.setLevel(level)
 
 
 def call(function, *args, **kwargs):
     """Calls the function as a program does. The result may be lazy."""
-    return interpreter._Interpreter(1, compares=False).call(function, list(args), kwargs)
+    return Dispatcher(1, compares=False).call(function, list(args), kwargs)
 
 
 def observe(work):
@@ -83,10 +90,11 @@ def observe(work):
     return result, {str(it.message) for it in caught}
 
 
-def rewrite(expression, keys):
+def rewrite(expression, keys, has_separate_outcomes=False):
     """The graph after the passes that precede its submission."""
     lowered = graphs.lower(expression, keys)
     graph = TaskGraph(lowered.graph, dict.fromkeys(flatten([lowered.keys])), block_bytes=lowered.block_bytes)
+    graph.has_separate_outcomes = has_separate_outcomes
     added = starling.dask._PASSES
     for run in culling.cull_tasks, *added.before_splitting, splitting.split_outputs, *added.after_splitting:
         run(graph, _TARGET)
@@ -108,6 +116,78 @@ def get(expression, keys, **_):
 def compute(*collections):
     with dask.config.set(ANY_SIZE):
         return dask.compute(*collections, scheduler=get)
+
+
+def records_with_rules():
+    return [record for record in (*all_records(), COMPOSED) if record.rule]
+
+
+def needs_libraries(record):
+    return record.package in ("flox", "numbagg") or record.access is Access.WRITES
+
+
+def assert_rule_is_checked(record):
+    """The rule's helpers exist, it takes its example, and that tells it from a rule that gets other values."""
+    rule = record.rule
+    if rule.example is Check.FIRST_BLOCK:
+        assert record.access is Access.READS
+        return
+    for module in record.modules:
+        importlib.import_module(module)
+    function = np.hypot if record.name == UFUNC else find_function(record.name)
+    for helper in rule.helpers + rule.later_helpers:
+        helper_of(function, helper)
+    assert checks.try_example(rule, function) is None, record.name
+
+    def wrong(original, *args, **kwargs):
+        return rule.replace(original, *map(_spoil, args), **kwargs)
+
+    assert checks.try_example(dataclasses.replace(rule, replace=wrong), function), record.name
+
+
+def _spoil(value):
+    if isinstance(value, (list, tuple)):
+        return type(value)(map(_spoil, value))
+    if isinstance(value, dict):
+        return type(value)({name: _spoil(item) for name, item in value.items()})
+    is_block = isinstance(value, np.ndarray) and value.ndim > 1
+    return np.roll(value, 1) if is_block else value
+
+
+def parse_explanation(text):
+    """The counts of the functions under each heading."""
+    sections = {}
+    for line in text.splitlines()[1:]:
+        if line.endswith(":"):
+            section = sections[line.removesuffix(":")] = {}
+        else:
+            function, count = line.split()
+            section[function] = int(count.strip("()").replace(",", ""))
+    return sections
+
+
+def assert_explain_agrees_with_run(collection):
+    """The same calls are native, and each that the run declines has its reason in the explanation."""
+    text = starling.explain(collection)
+    assert "only the run can tell" not in text, text
+    sections = parse_explanation(text)
+    predicted = collections.Counter()
+    for heading, counts in sections.items():
+        if heading.startswith("native"):
+            predicted.update(counts)
+    calls = collections.Counter()
+    with mock.patch.object(interpreter, "report_counts", calls.update):
+        dask.persist(collection, scheduler=get)
+    assert calls
+    native = {}
+    for kind, count in calls.items():
+        if kind.outcome == "native":
+            native[kind.function] = count
+        else:
+            assert kind.outcome == "declined", kind
+            assert kind.function in sections.get(f"runs as it is, since {kind.reason}", ()), (kind, text)
+    assert dict(predicted) == native, (native, text)
+    return text
 
 
 def random_block(rng, shape, dtype, *, specials=True):

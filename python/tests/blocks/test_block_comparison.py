@@ -6,7 +6,8 @@ import numpy as np
 import pytest
 from dask.array.reductions import moment_chunk
 
-from starling._blocks.comparison import OriginalCall, Rounding, difference
+from starling._blocks.comparison import OriginalCall, difference
+from starling._dask_compat.known_functions import Rounding
 
 
 def judge(result, function, *args, rounding=Rounding.REDUCTION, **kwargs):

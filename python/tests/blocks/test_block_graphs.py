@@ -13,12 +13,11 @@ import dask
 import dask.array as da
 import numpy as np
 import pytest
-import xarray as xr
 from block_runs import ANY_SIZE, call, compute, get, load_kernels, outcomes, rewrite
 from dask.utils import key_split
 
-import starling
 from starling import Client
+from starling._blocks.graph.outcomes import number_outcomes
 from starling._blocks.graph.outputs import number_parts
 from starling._blocks.program import run_program
 from starling._graph.splitting import selection_of
@@ -165,20 +164,36 @@ def test_large_blocks_get_programs_unless_the_setting_is_off(settings, chunks, i
     assert any(getattr(it, "func", None) is run_program for it in get.last.nodes.values()) is is_applied
 
 
-def test_explain_names_the_native_steps_and_the_others():
-    data = xr.DataArray(da.ones((800, 200), chunks=200), dims=("t", "x"))
-    text = starling.explain(
-        (data * 2)
-        .map_blocks(operator.pos)
-        .pipe(lambda it: it.copy(data=it.data.map_blocks(sorted, meta=it.data)))
-        .mean("t")
-    )
-    native, _, others = text.partition("runs as it is")
-    assert "native:\n" in native
-    assert "  mul (4)" in native
-    assert "  mean_chunk (4)" in native
-    assert "  sorted (4)" in others
-    assert "choose larger chunks" in starling.explain(da.ones(10))
+def test_tasks_have_one_number_only_if_the_same_futures_need_them():
+    rng = np.random.default_rng(0)
+    for _ in range(200):
+        inputs = {key: [source for source in range(key) if rng.random() < 0.2] for key in range(12)}
+        futures = set(rng.choice(12, 4).tolist())
+        needed_by = {key: {key} & futures for key in inputs}
+        for key in reversed(inputs):
+            for source in inputs[key]:
+                needed_by[source] |= needed_by[key]
+        futures_by_number = {}
+        for key, number in number_outcomes(inputs, futures).items():
+            assert futures_by_number.setdefault(number, needed_by[key]) == needed_by[key]
+
+
+def test_a_single_future_is_fused_like_a_blocking_computation():
+    x = read()
+    expression = dask.base.collections_to_expr([(x * x).mean(0) - x.max(0)]).optimize()
+    with dask.config.set(ANY_SIZE):
+        graphs = [rewrite(expression, expression.__dask_keys__(), is_separate)[0] for is_separate in (False, True)]
+    assert graphs[0].nodes.keys() == graphs[1].nodes.keys()
+    assert graphs[1].splits
+
+
+def test_the_error_of_one_future_does_not_reach_another(client):
+    x = read()
+    weights = da.from_delayed(dask.delayed(operator.truediv)(1, 0), (5,), float)
+    with dask.config.set(ANY_SIZE):
+        plain, weighted = client.compute([x.mean(0), (x * weights).sum(0)])
+    assert isinstance(weighted.exception(), ZeroDivisionError)
+    np.testing.assert_allclose(plain.result(), VALUES.mean(0))
 
 
 def slow_once(block, marker):
@@ -229,14 +244,15 @@ def test_a_large_graph_with_lazy_tasks_and_templates_gives_numpys_results(client
 
 def test_compare_reports_a_rule_that_differs(client):
     def corrupt():
-        from starling._blocks.rules import table
+        from starling._blocks import rules  # noqa: F401
+        from starling._dask_compat.known_functions import Check, Rule, add_rule, record_of
 
-        table.RULES["dask.sqrt"] = table.Rule(lambda _, block: block, None)
+        add_rule(record_of(da.reductions._sqrt), Rule(lambda _, block: block, Check.FIRST_BLOCK))
 
     with dask.config.set({"starling.native": "compare", "scheduler": client}):
         x = read()
         np.testing.assert_allclose(x.std(0).compute(), VALUES.std(0))
         with Client(n_workers=1, threads_per_worker=1) as other:
             other.submit(corrupt).result()
-            with pytest.raises(NativeError, match=r"dask.sqrt differs: at \(0, 0\)"):
+            with pytest.raises(NativeError, match=r"dask:_sqrt differs: at \(0, 0\)"):
                 x.std(0).compute(scheduler=other)

@@ -13,10 +13,9 @@ from dask.array import chunk, core, einsumfuncs, reductions, routines
 from toolz import compose
 from xarray.core import nputils
 
-from starling._blocks import checks, interpreter
+from starling._blocks.dispatch import Dispatcher
 from starling._blocks.engine.passes import force
-from starling._blocks.rules import elementwise, table
-from starling.errors import NativeWarning
+from starling._blocks.rules import elementwise
 
 pytestmark = pytest.mark.linux_only
 CASES, SEED = int(os.environ.get("BLOCK_CASES", 150)), int(os.environ.get("BLOCK_SEED", 0))
@@ -195,6 +194,28 @@ def test_sums_are_at_least_as_exact_as_numpys():
     check_cases(case, "reduce", factor=2)
 
 
+def test_products_are_numpys_also_where_its_order_overflows_or_underflows():
+    def case(rng):
+        block = any_block(rng, random_shape(rng), specials=rng.random() < 0.3)
+        if block.dtype.kind == "f" and rng.random() < 0.8:
+            spread = pick(rng, [0.01, 0.01, 0.5, np.log(np.finfo(block.dtype).max) / 8])
+            block = np.sign(block) * np.exp(rng.normal(0, spread, block.shape)).astype(block.dtype)
+        options = {"axis": some_axes(rng, block.ndim), "keepdims": rng.random() < 0.8}
+        function = functools.partial(pick(rng, [np.prod, np.nanprod]), dtype=pick(rng, [None, block.dtype]), **options)
+        theirs, their_warnings = observe(lambda: function(block))
+        if type(theirs) is not np.ndarray or theirs.dtype.kind != "f":
+            return check_exact(function, block)
+        ours, our_warnings = observe(lambda: call(function, block))
+        factor_count = np.prod([block.shape[axis] for axis in options["axis"]])
+        np.testing.assert_allclose(ours, theirs, rtol=factor_count * np.finfo(theirs.dtype).eps, strict=True)
+        assert our_warnings == their_warnings
+        return False
+
+    check_cases(case, "product", factor=2)
+    # In turns, these factors stay in range. Each lane of a fold would get only the small or the large ones.
+    check_exact(np.prod, np.tile([2.0**-600, 2.0**300, 2.0**300, 1], (2, 16)), axis=1)
+
+
 def test_extremes_and_their_positions_are_numpys():
     def case(rng):
         block, r = any_block(rng, random_shape(rng)), reductions
@@ -330,7 +351,7 @@ def test_windows_of_large_slices_are_folded_in_their_own_order():
 
 
 def test_an_outer_product_of_small_blocks_is_not_stored():
-    column, row, interpret = np.arange(40.0)[:, None], np.arange(30), interpreter._Interpreter(1000, False).call
+    column, row, interpret = np.arange(40.0)[:, None], np.arange(30), Dispatcher(1000, False).call
     assert type(interpret(operator.mul, [column[:30], row], {})) is np.ndarray
     product = interpret(operator.mul, [column, row], {})
     assert type(product) is not np.ndarray
@@ -432,27 +453,6 @@ def test_errstate_and_warning_filters_apply():
             assert np.isnan(force(call(operator.truediv, zeros, zeros))).all()
         with pytest.raises(RuntimeWarning, match="divide by zero encountered in divide"):
             call(np.sum, call(operator.truediv, 1, zeros), axis=(0,), keepdims=True)
-
-
-def test_each_rule_with_an_example_takes_it():
-    names = {name for name, rule in table.RULES.items() if rule.example and not name.startswith("flox")} - {
-        "numpy.ufunc"
-    }
-    for name in sorted(names):
-        function, rule = table.find(name), table.RULES[name]
-        args, kwargs = rule.example(function, checks.example_block())
-        ours = force(rule.replace(function, *args, **kwargs))
-        original = checks.OriginalCall(function, args, kwargs)
-        assert checks.difference(ours, function(*args, **kwargs), rule.rounding, original) is None
-
-
-def test_a_rule_that_fails_its_check_warns_and_leaves_the_call_to_the_original(monkeypatch):
-    wrong = table.RULES["numpy.where"]._replace(
-        replace=lambda _, condition, chosen, other: np.where(condition, other, chosen)
-    )
-    monkeypatch.setitem(table.RULES, "numpy.where", wrong)
-    with pytest.warns(NativeWarning, match="numpy.where fails its check"):
-        assert call(np.where, np.array([True, False]), 1, 2).tolist() == [1, 2]
 
 
 @pytest.mark.parametrize("function", [np.fmax, np.fmin, np.maximum, np.minimum])

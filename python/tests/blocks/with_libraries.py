@@ -19,17 +19,30 @@ import pandas as pd
 import pytest
 import xarray as xr
 import zarr
-from block_runs import ANY_SIZE, call, compute, get, load_kernels, observe, outcomes, random_block, random_shape
+from block_runs import (
+    ANY_SIZE,
+    assert_explain_agrees_with_run,
+    assert_rule_is_checked,
+    call,
+    compute,
+    get,
+    load_kernels,
+    needs_libraries,
+    observe,
+    outcomes,
+    random_block,
+    random_shape,
+    records_with_rules,
+)
 from flox import groupby_reduce
 from test_block_rules import CASES, SEED, any_block, check_cases, check_exact, pick
 from zarr.codecs import BloscCodec, Crc32cCodec, GzipCodec, TransposeCodec, ZstdCodec
 
 import starling
-from starling._blocks import checks
 from starling._blocks.chunks import codecs, fetching
 from starling._blocks.chunks.zarr_arrays import ZarrChunks
 from starling._blocks.decline import Declined
-from starling._blocks.rules.table import RULES
+from starling._blocks.engine.passes import force
 from starling._worker.stalled_requests import hedging
 
 pytestmark = pytest.mark.filterwarnings("ignore::zarr.errors.ZarrUserWarning")
@@ -77,12 +90,51 @@ def test_grouped_reductions_are_those_of_each_engine(engine):
         check_cases(case, "chunk_reduce", "aggregate", factor=0.4)
 
 
-def test_the_rule_of_flox_takes_its_example():
-    rule = RULES["flox.chunk_reduce"]
-    args, kwargs = rule.example(flox.core.chunk_reduce, checks.example_block())
-    ours = checks.force(rule.replace(flox.core.chunk_reduce, *args, **kwargs))
-    original = checks.OriginalCall(flox.core.chunk_reduce, args, kwargs)
-    assert checks.difference(ours, flox.core.chunk_reduce(*args, **kwargs), rule.rounding, original) is None
+@pytest.mark.parametrize("record", list(filter(needs_libraries, records_with_rules())), ids=lambda record: record.name)
+def test_each_rule_has_its_helpers_and_a_check_that_a_wrong_rule_fails(record):
+    assert_rule_is_checked(record)
+
+
+@pytest.mark.parametrize("method", ["map-reduce", "cohorts"])
+@pytest.mark.parametrize(("name", "dtype"), [("mean", "f4"), ("var", "f8"), ("prod", "f8"), ("max", "i2")])
+def test_explain_predicts_grouped_reductions(method, name, dtype):
+    array = da.ones((20_000, 16), chunks=(-1, 4), dtype=dtype)
+    result, _ = flox.groupby_reduce(array, np.arange(16) % 8, func=name, method=method, engine="flox")
+    assert_explain_agrees_with_run(result)
+
+
+@pytest.mark.parametrize(
+    ("options", "lock", "verdict"),
+    [
+        ({}, False, "unless the run finds that a chunk has only the fill value"),
+        ({}, dask.utils.SerializableLock(), "since the write has a lock"),
+        ({"chunks": (150, 300)}, False, "since the block covers a part of a chunk"),
+        ({"dtype": "f4"}, False, "since the block has another shape or dtype"),
+    ],
+)
+def test_explain_predicts_writes_and_makes_none(tmp_path, options, lock, verdict):
+    source = zarr.create_array(tmp_path / "source", data=np.ones((400, 300)), chunks=(100, 300))
+    target = zarr.create_array(
+        tmp_path / "target", shape=source.shape, **{"chunks": (100, 300), "dtype": "f8", **options}
+    )
+    write = da.store(da.from_zarr(source) * 2, target, lock=lock, compute=False)
+    assert verdict in starling.explain(write)
+    assert target.nchunks_initialized == 0
+    assert_explain_agrees_with_run(write)
+
+
+def test_a_native_write_that_fails_is_not_repeated_by_the_original(tmp_path, monkeypatch):
+    target = zarr.create_array(tmp_path, shape=(4,), chunks=(2,), dtype="f8")
+    attempts = []
+
+    async def refuse(store, key, value):
+        attempts.append(key)
+        raise PermissionError(key)
+
+    monkeypatch.setattr(zarr.storage.LocalStore, "set", refuse)
+    with pytest.raises(PermissionError):
+        compute(da.store(da.ones(4), target, lock=False, compute=False))
+    assert attempts == ["c/0"]
 
 
 def test_labels_that_are_codes_give_what_their_factorization_gives():
@@ -93,7 +145,7 @@ def test_labels_that_are_codes_give_what_their_factorization_gives():
             flox.core.chunk_reduce, block, labels + shift, expected_groups=groups, axis=(1, 2), **options
         )
         with outcomes() as counts:
-            np.testing.assert_array_equal(checks.force(call(reduce))["intermediates"], reduce()["intermediates"])
+            np.testing.assert_array_equal(force(call(reduce))["intermediates"], reduce()["intermediates"])
         assert counts["chunk_reduce"] == 1
 
 
@@ -105,7 +157,7 @@ def test_runs_of_labels_of_any_length_are_folded_as_flox_does():
         options = {"func": ("nansum", "nanlen", "max"), "fill_value": (0, 0, -9), "dtype": ("f8", "i8", block.dtype)}
         options |= {"expected_groups": pd.RangeIndex(8), "axis": (1,), "reindex": True}
         reduce = functools.partial(flox.core.chunk_reduce, block, labels, **options)
-        np.testing.assert_array_equal(checks.force(call(reduce))["intermediates"], reduce()["intermediates"])
+        np.testing.assert_array_equal(force(call(reduce))["intermediates"], reduce()["intermediates"])
 
     check_cases(case, "chunk_reduce", factor=0.3)
 
@@ -283,7 +335,8 @@ def test_the_last_tasks_of_a_job_read_from_an_object_store_in_batches(kind, prog
         compute(result.to_zarr(tmp_path / "y", compute=False, consolidated=False))
     actual = zarr.open_array(tmp_path / "y/v")[:] if is_written else compute(result)[0]
     np.testing.assert_array_equal(actual, 2 * values + 1)
-    assert len(get.last.native) == programs
+    # A task has at most one write.
+    assert len(get.last.native) == (67 if is_written else programs)
 
 
 @pytest.mark.parametrize("faults", [["stall"], ["stall", "stall"], ["stall", "raise"]], ids=" ".join)

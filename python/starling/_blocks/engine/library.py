@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
-from starling._blocks.decline import Declined
+from starling._blocks.decline import Declined, is_dry_run
 from starling._core import kernel_library
 from starling._dask_compat import block_functions
 
@@ -20,7 +20,17 @@ TYPES: Final = {
 _CAPSULE_NAME: Final = b"numpy_1.24_ufunc_call_info"
 
 
-def load() -> Any:
+def is_available() -> bool:
+    return _open(kernel_library.find_descriptor()) is not None
+
+
+def require_kernels() -> None:
+    """Declines a step that no pass could compute later. A dry run assumes that the workers have the library."""
+    if not is_dry_run():
+        load()
+
+
+def load() -> ctypes.CDLL:
     """Its functions release the GIL."""
     if (library := _open(kernel_library.find_descriptor())) is None:
         raise Declined("this process has no kernels")
@@ -28,7 +38,7 @@ def load() -> Any:
 
 
 @functools.cache
-def _open(descriptor: int) -> Any:
+def _open(descriptor: int) -> ctypes.CDLL | None:
     try:
         library = ctypes.CDLL(f"/proc/self/fd/{descriptor}")
         library.starling_run_pass.argtypes = ctypes.c_void_p, ctypes.c_size_t, ctypes.c_void_p

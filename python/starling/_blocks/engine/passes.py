@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import array
-import enum
+import math
 import warnings
 from collections.abc import Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, overload
 
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 
-from starling._blocks.decline import require
+from starling._blocks.decline import is_dry_run, require, require_values
 from starling._blocks.engine import library
-from starling._blocks.engine.lazy import Lazy, LazyList, Operation, Partial
+from starling._blocks.engine.lazy import Array, Block, Lazy, LazyList, Operation, Partial, zeros_for
 from starling._blocks.engine.library import TYPES
 from starling.errors import NativeError
 
@@ -22,16 +22,25 @@ _FLAGS: Final = (("divide", 2, "divide by zero"), ("over", 4, "overflow"), ("inv
 warning."""
 
 
-class Fold(enum.IntEnum):
-    SUM = 1
-    MIN = 2
-    MAX = 3
+_INVALID_PLAN: Final = 1
+"""The library's status for a fold that it does not have."""
+
+
+class Fold(NamedTuple):
+    """One of those in `crates/pyhost/blocks/src/pass/fold.rs`. A fold that only one rule uses is defined beside it."""
+
+    number: int
+
+
+SUM: Final = Fold(1)
+MIN: Final = Fold(2)
+MAX: Final = Fold(3)
 
 
 class Groups(NamedTuple):
     """The outputs of a reduction by groups have one more axis, the last."""
 
-    codes: Any
+    codes: Array
     """The group of each reduced index, as `int64`. They broadcast to the block."""
     total: int
 
@@ -42,30 +51,41 @@ def can_report_errors() -> bool:
     return state["under"] == "ignore" and {"ignore", "warn"}.issuperset(state.values())
 
 
-def force(value: Any) -> Any:
+@overload
+def force(value: Block) -> Array: ...
+@overload
+def force(value: object) -> Any: ...
+def force(value: object) -> Any:
     """The value as the original function would have given it."""
     if type(value) is LazyList:
         return list(map(force, value))
+    if type(value) is Partial:
+        return value.map(force)
     if type(value) is not Lazy:
-        return value.map(force) if type(value) is Partial else value
-    if value.array is None and value.operation is Operation.WINDOWS and not value.sample.flags.writeable:
+        return value
+    if value.array is not None:
+        return value.array
+    if value.operation is Operation.WINDOWS and not value.sample.flags.writeable:
         value.array = view_windows(value)
-    elif value.array is None:
+    elif is_dry_run():
+        return zeros_for(value)
+    else:
         result = np.empty_like(value.sample, shape=value.shape)
         store(value, result)
-        value.array, value.inputs, value.cost, value.held = result, (), 1, {id(result): result.nbytes}
+        value.set_array(result)
     return value.array
 
 
-def view_windows(block: Lazy) -> Any:
-    return sliding_window_view(force(block.inputs[0]), *block.parameter)
+def view_windows(block: Lazy) -> Array:
+    assert block.windows is not None
+    return sliding_window_view(force(block.inputs[0]), block.windows.lengths, block.windows.axes)
 
 
-def store(block: Any, target: Any) -> None:
+def store(block: Block, target: Array) -> None:
     """Computes a block into an aligned array of its dtype and shape, which overlaps none of its inputs."""
     while type(block) is Lazy and block.operation is Operation.COPY and block.array is None:
         block = block.inputs[0]
-    if type(block) is not Lazy or block.array is not None:
+    if type(block) is not Lazy or block.array is not None or is_dry_run():
         return np.copyto(target, force(block))
     plan = _Plan(block)
     if (status := plan.run((), [0, plan.add_array(target)])[0]) != 0:
@@ -73,15 +93,43 @@ def store(block: Any, target: Any) -> None:
 
 
 def reduce(
-    block: Any, axes: Sequence[int], fold: Fold, skips_nan: bool, values: Any, counts: Any, groups: Groups | None = None
+    block: Block,
+    axes: Sequence[int],
+    fold: Fold,
+    skips_nan: bool,
+    values: Array | None,
+    counts: Array | None,
+    groups: Groups | None = None,
 ) -> None:
     """Fills `values`, and `counts` with the number of elements that are not NaN. Either may
     be `None`. The reduced axes of both have the length 1. Declines a sum in which infinities meet, or that
     overflows."""
     require(block.size < 1 << 32, "the block is too large to count")
+    flags = 0
+    if is_dry_run():
+        if values is not None:
+            values[...] = 0
+        if counts is not None:
+            counts[...] = math.prod(block.shape[axis] for axis in axes)
+    else:
+        flags = _run_fold(block, axes, fold, skips_nan, values, counts, groups)
+    if fold is SUM and values is not None and block.dtype.kind == "f":
+        require_values(not flags, "the sum is not finite")
+
+
+def _run_fold(
+    block: Block,
+    axes: Sequence[int],
+    fold: Fold,
+    skips_nan: bool,
+    values: Array | None,
+    counts: Array | None,
+    groups: Groups | None,
+) -> int:
+    """Returns the floating-point flags of the fold."""
     plan = _Plan(block)
     codes = -1 if groups is None else plan.add_array(groups.codes)
-    sink = [fold, skips_nan]
+    sink = [fold.number, skips_nan]
     for output in values, counts:
         if output is None:
             sink += -1, 0, 0
@@ -90,12 +138,13 @@ def reduce(
         else:
             sink += plan.add_array(output[..., 0]), TYPES[output.dtype], output.strides[-1]
     status, flags = plan.run(axes, [*sink, codes, 1 if groups is None else groups.total])
+    require(status != _INVALID_PLAN, "the node is of an earlier release, which lacks this reduction")
     require(status == 0, "a group has an invalid code")
-    require(fold is not Fold.SUM or values is None or not flags, "the sum is not finite")
+    return flags
 
 
 class _Plan:
-    def __init__(self, block: Any) -> None:
+    def __init__(self, block: Block) -> None:
         self._shape = block.shape
         self._arrays: list[int] = []
         self._array_count = 0
@@ -104,17 +153,17 @@ class _Plan:
         self._names: list[str | None] = []
         self._numbers: dict[int, int] = {}
         # Computing the input of windows frees that of other steps, and the plan has only addresses.
-        self._alive: list[Any] = []
+        self._alive: list[Block] = []
         self._add_step(block)
 
-    def add_array(self, data: Any) -> int:
+    def add_array(self, data: Array) -> int:
         strides = [stride if length > 1 else 0 for length, stride in zip(data.shape, data.strides, strict=True)]
         self._arrays += data.ctypes.data, data.itemsize, *[0] * (len(self._shape) - data.ndim), *strides
         self._array_count += 1
         self._alive.append(data)
         return self._array_count - 1
 
-    def _add_step(self, block: Any) -> int:
+    def _add_step(self, block: Block) -> int:
         while type(block) is Lazy and (block.array is not None or block.operation is Operation.COPY):
             block = block.inputs[0] if block.array is None else block.array
         if id(block) in self._numbers:
@@ -131,9 +180,9 @@ class _Plan:
         else:
             inputs = list(map(self._add_step, block.inputs))
             self._steps += TYPES[block.dtype], len(inputs), *inputs, block.operation
-            if block.operation is Operation.LOOP:
-                self._steps += block.parameter.addresses
-                name = block.parameter.name
+            if block.loop is not None:
+                self._steps += block.loop.addresses
+                name = block.loop.name
             elif block.operation is Operation.CAST:
                 name = "cast"
         self._names.append(name)

@@ -5,15 +5,29 @@ from __future__ import annotations
 import functools
 import math
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
+from numpy.typing import DTypeLike
 
 from starling._blocks.decline import Declined, require
 from starling._blocks.engine import library
-from starling._blocks.engine.lazy import Lazy, Operation, as_block, is_plain, sample_of
+from starling._blocks.engine.lazy import (
+    Array,
+    Block,
+    DType,
+    Lazy,
+    Operation,
+    Windows,
+    as_block,
+    is_plain,
+    sample_of,
+)
 from starling._blocks.engine.passes import force, view_windows
+
+Operand: TypeAlias = "Block | int | float"
+"""The type of a Python number depends on the other operands."""
 
 _COST_MAX: Final = 96
 """A block that costs more is computed before the next step."""
@@ -34,23 +48,23 @@ _CACHED_ELEMENTS_MAX: Final = 128 * 1024
 _UNKNOWN_DTYPE: Final = "the dtype is not one of real numbers or booleans"
 
 
-def apply(ufunc: Any, *arguments: Any, warns_as: str | None = None) -> Lazy:
+def apply(ufunc: Any, *arguments: object, warns_as: str | None = None) -> Lazy:
     """The lazy `ufunc(*arguments)`. `warns_as` replaces its name in warnings. If that is empty, it issues none."""
     operands, shape, sample = _prepare(ufunc, arguments)
     if moved := _below_windows(functools.partial(apply, ufunc, warns_as=warns_as), operands, sample):
         return moved
-    dtypes = ufunc.resolve_dtypes((*(getattr(it, "dtype", type(it)) for it in operands), None))
+    dtypes = ufunc.resolve_dtypes((*(getattr(operand, "dtype", type(operand)) for operand in operands), None))
     require(all(dtype in library.TYPES for dtype in dtypes), _UNKNOWN_DTYPE)
     if (loop := library.find_loop(ufunc, dtypes)) is None:
         raise Declined("the operation needs the GIL")
     inputs = [_convert(operand, dtype, shape) for operand, dtype in zip(operands, dtypes, strict=False)]
     if ufunc.__name__ in _SLOW_FOR_CONSTANTS:
-        inputs = [_expand(it, shape) if it.size == 1 < math.prod(shape) else it for it in inputs]
+        inputs = [_expand(operand, shape) if operand.size == 1 < math.prod(shape) else operand for operand in inputs]
     loop = loop if warns_as is None or loop.name is None else loop._replace(name=warns_as)
-    return Lazy(Operation.LOOP, inputs, shape, sample, loop, _COSTS.get(ufunc.__name__, _OTHER_COST))
+    return Lazy(Operation.LOOP, inputs, shape, sample, loop=loop, cost=_COSTS.get(ufunc.__name__, _OTHER_COST))
 
 
-def where(condition: Any, chosen: Any, other: Any) -> Lazy:
+def where(condition: object, chosen: object, other: object) -> Lazy:
     operands, shape, sample = _prepare(np.where, (condition, chosen, other))
     if moved := _below_windows(where, operands, sample):
         return moved
@@ -59,76 +73,84 @@ def where(condition: Any, chosen: Any, other: Any) -> Lazy:
     return Lazy(Operation.SELECT, inputs, shape, sample)
 
 
-def cast(block: Any, dtype: Any) -> Any:
+def cast(block: object, dtype: DTypeLike) -> Block:
     """The lazy `block.astype(dtype, copy=False)`."""
-    block, dtype = as_block(block), np.dtype(dtype)
+    block = as_block(block)
+    dtype = np.dtype(dtype)
     require(dtype in library.TYPES and not dtype.metadata, _UNKNOWN_DTYPE)
     if block.dtype == dtype:
         return block
     require(block.dtype.kind != "f" or dtype.kind in "bf", "casts of floats to integers depend on the machine")
-    library.load()
+    library.require_kernels()
     sample = np.zeros_like(sample_of(block), dtype)
-    # A large block of a wider type takes longer to read than to cast again.
-    is_below = type(block) is Lazy and block.operation is Operation.WINDOWS
-    if is_below and (dtype.itemsize <= block.dtype.itemsize or block.inputs[0].size <= _CACHED_ELEMENTS_MAX):
-        return _below_windows(lambda it: cast(it, dtype), [block], sample)
+    if type(block) is Lazy and block.operation is Operation.WINDOWS:
+        (below,) = block.inputs
+        # A large block of a wider type takes longer to read than to cast again.
+        if dtype.itemsize <= block.dtype.itemsize or below.size <= _CACHED_ELEMENTS_MAX:
+            return Lazy(Operation.WINDOWS, (cast(below, dtype),), block.shape, sample, windows=block.windows)
     return Lazy(Operation.CAST, (block,), block.shape, sample)
 
 
-def transpose(block: Any, axes: Sequence[int], done: dict[int, Any] | None = None) -> Any:
+def transpose(block: Block, axes: Sequence[int], done: dict[int, Lazy] | None = None) -> Block:
     """The axes are a permutation, and may be more than the block has."""
     if list(axes) == list(range(block.ndim)):
         return block
     if type(block) is not Lazy or block.array is not None:
-        array = block.array if type(block) is Lazy else block
-        return array[(None,) * (len(axes) - array.ndim)].transpose(axes) if array.ndim else array
+        return _transpose_array(force(block), axes)
+    sample = _transpose_array(block.sample, axes)
     if block.operation is Operation.WINDOWS:
         view = transpose(view_windows(block), axes)
         is_view = not block.sample.flags.writeable
-        return view if is_view else Lazy(Operation.COPY, (view,), view.shape, transpose(block.sample, axes), cost=0)
+        return view if is_view else Lazy(Operation.COPY, (view,), view.shape, sample, cost=0)
     done = {} if done is None else done
     if id(block) not in done:
         shape = (1,) * (len(axes) - block.ndim) + block.shape
-        inputs = [transpose(it, axes, done) for it in block.inputs]
-        moved = Lazy(
-            block.operation, inputs, tuple(shape[at] for at in axes), transpose(block.sample, axes), block.parameter
-        )
-        moved.cost, done[id(block)] = block.cost, moved
+        inputs = [transpose(operand, axes, done) for operand in block.inputs]
+        moved = Lazy(block.operation, inputs, tuple(shape[at] for at in axes), sample, loop=block.loop)
+        moved.cost = block.cost
+        done[id(block)] = moved
     return done[id(block)]
 
 
-def windows(block: Any, lengths: tuple[int, ...], axes: tuple[int, ...]) -> Lazy:
+def _transpose_array(array: Array, axes: Sequence[int]) -> Array:
+    return array[(None,) * (len(axes) - array.ndim)].transpose(axes) if array.ndim else array
+
+
+def windows(block: Block, lengths: tuple[int, ...], axes: tuple[int, ...]) -> Lazy:
     """The lazy `sliding_window_view`."""
-    library.load()
+    library.require_kernels()
     block = as_block(block)
     shape = sliding_window_view(np.broadcast_to(0, block.shape), lengths, axes).shape
     grown = [max(lengths) + 1 if axis in axes else 2 for axis in range(block.ndim)]
     whole = np.zeros_like(sample_of(block), shape=tuple(map(min, grown, block.shape)))
     require(len(set(axes)) == len(axes), "an axis has several windows")
     sample = sample_of(sliding_window_view(whole, lengths, axes))
-    return Lazy(Operation.WINDOWS, (block,), shape, sample, (lengths, axes))
+    return Lazy(Operation.WINDOWS, (block,), shape, sample, windows=Windows(lengths, axes))
 
 
-def _below_windows(step: Callable[..., Any], operands: Sequence[Any], sample: Any) -> Lazy | None:
+def _below_windows(step: Callable[..., Block], operands: Sequence[Operand], sample: Array) -> Lazy | None:
     """The windows of the step's result, if all its operands are constants or the same kind of windows."""
-    blocks = [it for it in operands if getattr(it, "ndim", 0)]
-    if not all(type(it) is Lazy and it.operation is Operation.WINDOWS for it in blocks):
+    blocks = []
+    for operand in operands:
+        if type(operand) is Lazy and operand.operation is Operation.WINDOWS:
+            blocks.append(operand)
+        elif getattr(operand, "ndim", 0):
+            return None
+    if len({(block.shape, block.windows) for block in blocks}) > 1:
         return None
-    if len({(it.shape, it.parameter) for it in blocks}) > 1:
-        return None
-    result = step(*(it.inputs[0] if type(it) is Lazy else it for it in operands))
-    return Lazy(Operation.WINDOWS, (result,), blocks[0].shape, sample, blocks[0].parameter)
+    result = step(*(operand.inputs[0] if type(operand) is Lazy else operand for operand in operands))
+    return Lazy(Operation.WINDOWS, (result,), blocks[0].shape, sample, windows=blocks[0].windows)
 
 
-def _prepare(function: Callable[..., Any], arguments: Sequence[Any]) -> tuple[list[Any], tuple[int, ...], Any]:
+def _prepare(function: Callable[..., Any], arguments: Sequence[object]) -> tuple[list[Operand], tuple[int, ...], Array]:
     """The operands, the shape of the result, and its sample."""
-    library.load()
+    library.require_kernels()
     operands = list(map(_as_operand, arguments))
-    shapes = {getattr(it, "shape", ()) for it in operands} - {()}
+    shapes = {getattr(operand, "shape", ()) for operand in operands} - {()}
     try:
         shape = shapes.pop() if len(shapes) == 1 else np.broadcast_shapes(*shapes)
         with np.errstate(all="ignore"):
-            sample = function(*map(sample_of, operands))
+            sample = function(*map(_sample_of_operand, operands))
     except (ArithmeticError, TypeError, ValueError):
         raise Declined("NumPy refuses the operands") from None
     require(shape and 0 not in shape, "the block is empty, or a scalar")
@@ -136,27 +158,31 @@ def _prepare(function: Callable[..., Any], arguments: Sequence[Any]) -> tuple[li
     return operands, shape, sample
 
 
-def _as_operand(value: Any) -> Any:
-    """A lazy block, a plain array, or a Python number, whose type depends on the other operands."""
-    if type(value) in (int, float):
+def _sample_of_operand(operand: Operand) -> Operand:
+    return operand if isinstance(operand, (int, float)) else sample_of(operand)
+
+
+def _as_operand(value: object) -> Operand:
+    if type(value) is int or type(value) is float:
         return value
     if type(value) is Lazy:
         held = value.held.values()
         is_heavy = value.cost > _COST_MAX or sum(held) > max(_HELD_BYTES_MAX, _HELD_BLOCKS_MAX * max(held, default=0))
         return force(value) if value.array is not None or is_heavy else value
     value = np.asarray(value) if isinstance(value, (bool, np.bool_, np.number)) else value
-    require(is_plain(value), "an operand is not a NumPy array of real numbers or booleans")
+    if not is_plain(value):
+        raise Declined("an operand is not a NumPy array of real numbers or booleans")
     return value
 
 
-def _expand(constant: Any, shape: tuple[int, ...]) -> Lazy:
+def _expand(constant: Block, shape: tuple[int, ...]) -> Lazy:
     """A cast gives each element its own address."""
-    repeated = np.broadcast_to(constant, shape)
+    repeated = np.broadcast_to(force(constant), shape)
     return Lazy(Operation.CAST, (repeated,), shape, sample_of(repeated), cost=0)
 
 
-def _convert(operand: Any, dtype: Any, shape: tuple[int, ...]) -> Any:
-    if type(operand) not in (int, float) and operand.size == math.prod(shape) > 1:
+def _convert(operand: Operand, dtype: DType, shape: tuple[int, ...]) -> Block:
+    if not isinstance(operand, (int, float)) and operand.size == math.prod(shape) > 1:
         return cast(operand, dtype)
     # A step on a broadcast operand would be repeated for each copy.
     operand = force(operand)

@@ -22,10 +22,12 @@ def order_by_depth(inputs: Mapping[Key, list[Key]]) -> dict[Key, list[Key]]:
 
 def order_region(keys: Sequence[Key], inputs: Mapping[Key, list[Key]], outputs: Sequence[Key]) -> list[Key]:
     """An order in which few blocks are alive at a time: depth first, and each task as soon as it is ready."""
-    dependents, order = _find_dependents(keys, inputs), dict[Key, None]()
+    dependents = _find_dependents(keys, inputs)
+    order: dict[Key, None] = {}
+    missing_counts = {key: sum(source in dependents for source in inputs[key]) for key in keys}
 
     def missing(key: Key) -> list[Key]:
-        return [it for it in reversed(inputs[key]) if it in dependents and it not in order]
+        return [source for source in reversed(inputs[key]) if source in dependents and source not in order]
 
     stack = list(reversed(outputs))
     while stack:
@@ -35,7 +37,10 @@ def order_region(keys: Sequence[Key], inputs: Mapping[Key, list[Key]], outputs: 
             stack += needed
         else:
             order[stack.pop()] = None
-            stack += (it for it in dependents[key] if not missing(it))
+            for dependent in dependents[key]:
+                missing_counts[dependent] -= 1
+                if not missing_counts[dependent]:
+                    stack.append(dependent)
     return list(order)
 
 

@@ -12,22 +12,18 @@ from collections.abc import Collection, Hashable, Mapping, Sequence
 from typing import Final
 
 from starling._blocks.graph.code import Code
+from starling._dask_compat.known_functions import (
+    Role,
+)
 from starling._graph.graph import Key
 
-_SIZE_KEEPING: Final = frozenset(
-    (
-        *("dask.astype", "dask.broadcast_trick_inner", "dask.getter", "dask.getter_inline", "dask.getter_nofancy"),
-        *("dask.apply_random", "dask.apply_random_func"),
-        *("dask.sqrt", "numpy.clip", "numpy.transpose", "numpy.ufunc", "numpy.where", "starling.read_boxes"),
-    )
-)
+_SIZE_KEEPING: Final = (Role.READS_BLOCK, Role.GENERATES_BLOCK, Role.KEEPS_SIZE)
 _SPARE_PARTS_MAX: Final = 16
 
 
 def keeps_size(code: Code, result: int) -> bool:
     """True if only reads and elementwise steps lead to this register."""
-    names = {it.name for it in code.extract(result)[0].instructions}
-    return all((name.startswith("operator.") and name != "operator.getitem") or name in _SIZE_KEEPING for name in names)
+    return all(instruction.role in _SIZE_KEEPING for instruction in code.extract(result).code.instructions)
 
 
 def number_parts(
@@ -50,7 +46,7 @@ def number_parts(
                 group[region_of[key]] = key
                 done.add(key)
                 stack += (other for reader in readers.get(key, ()) for other in taken_with.pop(reader, ()))
-        number = next(it for it in itertools.count() if not any(it in numbered[region] for region in group))
+        number = next(free for free in itertools.count() if not any(free in numbered[region] for region in group))
         for region, key in group.items():
             numbered[region][number] = key
     # The number of parts must agree too. Regions with far fewer keep their own, and their readers get copies.
@@ -58,4 +54,8 @@ def number_parts(
     for at in range(1, len(totals)):
         if totals[at - 1] - totals[at] <= _SPARE_PARTS_MAX:
             totals[at] = totals[at - 1]
-    return [[parts.get(it) for it in range(min(it for it in totals if it > max(parts)))] for parts in numbered]
+    padded = []
+    for parts in numbered:
+        count = min(total for total in totals if total > max(parts))
+        padded.append([parts.get(number) for number in range(count)])
+    return padded

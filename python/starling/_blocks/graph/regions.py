@@ -1,4 +1,4 @@
-"""Groups pure tasks into regions, each of which runs as one task. Only the graph decides, and not the cluster.
+"""Groups tasks into regions, each of which runs as one task. Only the graph decides, and not the cluster.
 
 A block is *aligned* with a dependent if neither has another partner in the layer of the other. A block whose dependents
 are all aligned stays in their region, so the layers keep their widths. Then the first levels of a reduction join the
@@ -11,12 +11,16 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import itertools
 import math
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from typing import Final
 
 from starling._blocks.graph.code import Step
+from starling._dask_compat.known_functions import (
+    Role,
+)
 from starling._graph.graph import Key
 
 _CALLS_MAX: Final = 1024
@@ -33,12 +37,6 @@ _REDUCING_REGIONS_MIN: Final = 8
 _GATHER_RISE: Final = 1024
 """A task that collects several blocks lies so far above them that their regions can still grow."""
 _ROUNDS_MAX: Final = 3
-_COMBINING: Final = frozenset(
-    (
-        *("dask.concatenate2", "dask.mean_agg", "dask.mean_combine", "dask.moment_agg", "dask.moment_combine"),
-        *("flox.aggregate", "flox.simple_combine"),
-    )
-)
 
 
 @dataclasses.dataclass(eq=False, slots=True)
@@ -48,7 +46,7 @@ class Region:
     """The tasks outside of it that it needs."""
     calls: int
     read_elements: int
-    layers: set[Any]
+    layers: set[Hashable]
     outputs: int = 0
     """The number of its tasks whose results others need."""
     level: int = 0
@@ -65,100 +63,129 @@ class Region:
         return region
 
 
-def combines_partials(step: Step) -> bool:
-    return any(it.name in _COMBINING for it in step.code.instructions)
-
-
 def find_regions(
     inputs: Mapping[Key, Sequence[Key]], steps: Mapping[Key, Step], kept: Collection[Key], block_elements: int
 ) -> list[list[Key]]:
     """The keys of each region with several, each after its inputs.
 
     `inputs` has the distinct inputs of all tasks, also in that order. `steps` has the tasks that may join others, whose
-    keys are tuples. The results of those in `kept` are needed by themselves. A block that a task generates counts as
-    one that it reads, with `block_elements`.
+    keys are tuples. Those in `kept` join no dependent. A block that a task generates counts as one that it reads,
+    with `block_elements`.
     """
     layers = {key: key[0] if type(key) is tuple and key else key for key in inputs}
-    widths, edges = Counter(layers.values()), Counter((it, layers[key]) for key, own in inputs.items() for it in own)
-    uses = Counter(source for own in inputs.values() for source in own)
-    exported, gathers = {*kept, *(source for (source, _), count in edges.items() if count > 1)}, set()
-    for key, own in inputs.items():
-        if len(own) > 1 and len({layers[it] for it in own}) < len(own):
-            counts = Counter(layers[it] for it in own)
-            exported.update(it for it in own if counts[layers[it]] > 1)
-            gathers.add(key)
-        if key not in steps:
-            exported.update((key, *own))
-        elif widths[layers[key]] < _WIDTH_MIN:
-            exported.update(it for it in own if widths[layers[it]] < _WIDTH_MIN and len(own) + uses[it] > 2)
+    uses = Counter(itertools.chain.from_iterable(inputs.values()))
+    gathered = _find_gathered(inputs, layers)
+    exported = _find_unaligned(inputs, steps, layers, uses).union(kept, *gathered.values())
     outputs_max = max(_OUTPUTS_MIN, 2 * _READ_ELEMENTS_MAX // max(1, block_elements))
     may_align = functools.partial(_may_align, outputs_max=outputs_max)
+
+    def aligned_inputs(region: Region) -> set[Key]:
+        return region.inputs - exported
+
+    # A block that leaves its region anyway would keep the region's other results alive. So each round starts afresh,
+    # and keeps apart the blocks that the round before could not join with all their dependents.
     for _ in range(_ROUNDS_MAX):
-        regions = {
-            key: _region_of(key, own, steps.get(key), layers[key], block_elements) for key, own in inputs.items()
-        }
-        for key in exported.intersection(regions):
-            regions[key].outputs = 1
-        _contract(regions, lambda region: region.inputs - exported, may_align, gathers)  # noqa: B023
-        # A block that leaves its region anyway would keep the region's other results alive.
-        leaving = {it for region in regions.values() if region.successor is None for it in region.inputs} - exported
+        regions = {}
+        for key, sources in inputs.items():
+            regions[key] = _region_of(key, sources, steps.get(key), layers[key], block_elements)
+            regions[key].outputs = int(key in exported)
+        _contract(regions, aligned_inputs, may_align, gathered)
+        leaving = set().union(*map(aligned_inputs, _remaining(regions)))
         if not leaving:
             break
-        exported |= leaving
-    _combine_partials(
-        regions, steps, {key for key in steps if uses[key] == 1 and key not in kept}, gathers, outputs_max
-    )
-    return [region.keys for region in regions.values() if region.successor is None and len(region.keys) > 1]
+        exported.update(leaving)
+    private = {key for key in steps if uses[key] == 1 and key not in kept}
+    _combine_partials(regions, steps, private, gathered, outputs_max)
+    return [region.keys for region in _remaining(regions) if len(region.keys) > 1]
 
 
-def _region_of(key: Key, inputs: Sequence[Key], step: Step | None, layer: Any, block_elements: int) -> Region:
-    calls, elements = (
-        (0, 0) if step is None else (len(step.code.instructions), _count_read_elements(step, block_elements))
-    )
-    return Region([key], set(inputs), calls, elements, {layer})
+def _remaining(regions: Mapping[Key, Region]) -> list[Region]:
+    return [region for region in regions.values() if region.successor is None]
+
+
+def _find_gathered(inputs: Mapping[Key, Sequence[Key]], layers: Mapping[Key, Hashable]) -> dict[Key, list[Key]]:
+    """For each task that takes several blocks of one layer, those blocks."""
+    gathered = {}
+    for key, sources in inputs.items():
+        source_layers = [layers[source] for source in sources]
+        if len(set(source_layers)) < len(sources):
+            counts = Counter(source_layers)
+            gathered[key] = [source for source in sources if counts[layers[source]] > 1]
+    return gathered
+
+
+def _find_unaligned(
+    inputs: Mapping[Key, Sequence[Key]], steps: Collection[Key], layers: Mapping[Key, Hashable], uses: Mapping[Key, int]
+) -> set[Key]:
+    """The blocks that cannot stay in the region of a dependent, apart from the gathered ones."""
+    widths = Counter(layers.values())
+    edges: set[tuple[Key, Hashable]] = set()
+    unaligned = set()
+    for key, sources in inputs.items():
+        if key not in steps:
+            unaligned.update([key, *sources])
+        layer = layers[key]
+        for source in sources:
+            # Several tasks of this layer take the block.
+            if (source, layer) in edges:
+                unaligned.add(source)
+            edges.add((source, layer))
+            # The branches of narrow layers are all that can run in parallel.
+            is_narrow = widths[layer] < _WIDTH_MIN and widths[layers[source]] < _WIDTH_MIN
+            if is_narrow and (len(sources) > 1 or uses[source] > 1):
+                unaligned.add(source)
+    return unaligned
+
+
+def _region_of(key: Key, inputs: Sequence[Key], step: Step | None, layer: Hashable, block_elements: int) -> Region:
+    if step is None:
+        return Region([key], set(inputs), 0, 0, {layer})
+    return Region([key], set(inputs), len(step.code.instructions), _count_read_elements(step, block_elements), {layer})
 
 
 def _count_read_elements(step: Step, block_elements: int) -> int:
-    code, total = step.code, 0
-    for instruction in code.instructions:
-        total += block_elements * instruction.name.startswith("dask.apply_random")
-        if (
-            instruction.name.startswith("dask.getter")
-            and code.input_count <= instruction.operands[2] < code.value_count
-        ):
-            index = step.literals[instruction.operands[2] - code.input_count]
-            slices = [it for it in index if type(it) is slice] if type(index) is tuple else []
-            total += math.prod(max(1, (it.stop or 0) - (it.start or 0)) for it in slices)
+    code = step.code
+    total = block_elements * sum(instruction.role is Role.GENERATES_BLOCK for instruction in code.instructions)
+    for read in code.reads:
+        index_register = read.operands[2]
+        if code.input_count <= index_register < code.value_count:
+            index = step.literals[index_register - code.input_count]
+            slices = [item for item in index if type(item) is slice] if type(index) is tuple else []
+            total += math.prod(max(1, (axis.stop or 0) - (axis.start or 0)) for axis in slices)
     return total
 
 
 def _fits(parts: Sequence[Region], read_elements_max: float, outputs_max: int) -> bool:
-    inputs = set().union(*(it.inputs for it in parts)).difference(*(it.keys for it in parts))
-    reads = [it.read_elements for it in parts]
+    inputs = set().union(*(part.inputs for part in parts)).difference(*(part.keys for part in parts))
+    reads = [part.read_elements for part in parts]
     return (
-        sum(it.calls for it in parts) <= _CALLS_MAX
-        and sum(it.outputs for it in parts) <= max(outputs_max, len(parts))
-        and len(inputs) <= max(_INPUTS_MAX, *(len(it.inputs) for it in parts))
+        sum(part.calls for part in parts) <= _CALLS_MAX
+        and sum(part.outputs for part in parts) <= max(outputs_max, len(parts))
+        and len(inputs) <= max(_INPUTS_MAX, *(len(part.inputs) for part in parts))
         and sum(reads) <= max(read_elements_max, *reads)
     )
 
 
 def _may_align(parts: Sequence[Region], outputs_max: int) -> bool:
     """With one task of each layer, a region cannot spread along an axis, as it would for `x[1:] - x[:-1]`."""
-    layers = [it.layers for it in parts]
+    layers = [part.layers for part in parts]
     return len(set().union(*layers)) == sum(map(len, layers)) and _fits(parts, _READ_ELEMENTS_MAX, outputs_max)
 
 
 def _combine_partials(
-    regions: dict[Key, Region], steps: Mapping[Key, Step], private: set[Key], gathers: set[Key], outputs_max: int
+    regions: dict[Key, Region], steps: Mapping[Key, Step], private: set[Key], gathers: Collection[Key], outputs_max: int
 ) -> None:
-    roots = sorted({id(it): it for it in map(Region.find, regions.values())}.values(), key=lambda it: it.level)
-    limit = min(_READ_ELEMENTS_MAX, sum(it.read_elements for it in roots) / _REDUCING_REGIONS_MIN)
+    roots = sorted(dict.fromkeys(map(Region.find, regions.values())), key=lambda root: root.level)
+    limit = min(_READ_ELEMENTS_MAX, sum(root.read_elements for root in roots) / _REDUCING_REGIONS_MIN)
 
     def partials_of(region: Region) -> set[Key]:
         first = steps.get(region.keys[0])
-        own = region.inputs.intersection(first.inputs) if first is not None and combines_partials(first) else set()
-        return own if own <= private and all(regions[it].find().read_elements for it in own) else set()
+        if first is None or not first.code.combines_partials:
+            return set()
+        partials = region.inputs.intersection(first.inputs)
+        # Only what a branch reads tells its size.
+        are_measured = all(regions[key].find().read_elements for key in partials)
+        return partials if partials <= private and are_measured else set()
 
     for region in roots:
         region.dependents = []
@@ -174,19 +201,19 @@ def _contract(
 ) -> None:
     """Joins each region with those of its candidate inputs, if that keeps it below all their other dependents."""
     for region in regions.values() if order is None else order:
-        sources = sorted({regions[it].find() for it in region.inputs}, key=lambda it: it.level)
-        chosen = {regions[it].find() for it in candidates_of(region)}
+        sources = sorted({regions[key].find() for key in region.inputs}, key=lambda source: source.level)
+        chosen = {regions[key].find() for key in candidates_of(region)}
         rise = _GATHER_RISE if region.keys[0] in gathers else 1
         chosen = chosen if chosen and may_join([*chosen, region]) else set()
         while chosen:
-            level = max(it.level + (it not in chosen) for it in sources)
-            if not (blocked := {it for it in chosen if _has_dependent_up_to(it, level, chosen)}):
+            level = max(source.level + (source not in chosen) for source in sources)
+            if not (blocked := {source for source in chosen if _has_dependent_up_to(source, level, chosen)}):
                 break
             chosen -= blocked
         if chosen:
-            region = _merge([*(it for it in sources if it in chosen), region], level)
+            region = _merge([*(source for source in sources if source in chosen), region], level)
         else:
-            region.level = max((it.level + rise for it in sources), default=0)
+            region.level = max((source.level + rise for source in sources), default=0)
         for source in sources:
             if source not in chosen:
                 source.dependents.append(region)
@@ -194,7 +221,8 @@ def _contract(
 
 def _has_dependent_up_to(region: Region, level: int, ignored: Collection[Region]) -> bool:
     return any(
-        it.level <= level and it is not region and it not in ignored for it in map(Region.find, region.dependents)
+        other.level <= level and other is not region and other not in ignored
+        for other in map(Region.find, region.dependents)
     )
 
 

@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+import functools
 from typing import Any, Final
 
 import numpy as np
 
 from starling._blocks.decline import require
 from starling._blocks.engine import steps
-from starling._blocks.engine.lazy import Lazy, Operation, as_block, sample_of
+from starling._blocks.engine.lazy import Array, Block, Lazy, Operation, as_block, sample_of
+from starling._blocks.engine.passes import force
+from starling._blocks.rules.declaring import Original, example, pure
 from starling._dask_compat import block_functions
+from starling._dask_compat.known_functions import (
+    Example,
+    Role,
+    Rule,
+)
 
-OPERATORS: Final[dict[str, Any]] = {
+OPERATORS: Final[dict[str, np.ufunc]] = {
     "abs": np.absolute,
     "add": np.add,
     "and_": np.bitwise_and,
@@ -35,47 +43,74 @@ OPERATORS: Final[dict[str, Any]] = {
 }
 
 
-def ufunc(original: Any, *arguments: Any) -> Any:
+def ufunc(original: np.ufunc, *arguments: object) -> Block:
     require(len(arguments) == original.nin, "the operation has an output")
     result = steps.apply(original, *arguments)
     if original is np.power:
         # Its loop has other formulas for an exponent that is repeated, and raises an exception for a negative integer.
         exponent = result.inputs[1]
-        require(exponent.ndim == 0 and (result.dtype.kind == "f" or exponent >= 0), "the exponent is not a constant")
+        require(exponent.ndim == 0, "the exponent is not a constant")
+        require(result.dtype.kind == "f" or force(exponent) >= 0, "the exponent is negative")
     return result
 
 
-def operator(original: Any, *arguments: Any) -> Any:
+def operator(original: Original, *arguments: object) -> Block:
     return steps.apply(OPERATORS[original.__name__], *arguments)
 
 
-def power(_: Any, base: Any, exponent: Any) -> Any:
+def power(_: Original, base: object, exponent: Any) -> Block:
     """For some exponents the operator calls other ufuncs, and which ones differs between releases."""
     if type(exponent) is int and exponent == 2 and as_block(base).dtype.kind != "b":
         return steps.apply(np.square, base)
-    require(np.ndim(sample_of(exponent)) == 0 and exponent not in (-1, 0, 0.5, 1, 2), "the exponent is a special case")
+    require(np.ndim(exponent) == 0 and exponent not in (-1, 0, 0.5, 1, 2), "the exponent is a special case")
     return ufunc(np.power, base, exponent)
 
 
-def sqrt(_: Any, block: Any) -> Any:
+def sqrt(_: Original, block: object) -> Block:
     return steps.apply(np.sqrt, block)
 
 
-def where(_: Any, condition: Any, chosen: Any, other: Any) -> Any:
+def where(_: Original, condition: object, chosen: object, other: object) -> Block:
     return steps.where(condition, chosen, other)
 
 
-def clip(_: Any, block: Any, lowest: Any, highest: Any) -> Any:
+def clip(_: Original, block: object, lowest: Any, highest: Any) -> Block:
     block = as_block(block)
     if lowest is None or highest is None:
         return steps.apply(np.minimum, block, highest) if lowest is None else steps.apply(np.maximum, block, lowest)
     # The loop has another formula for bounds that are repeated, which differs in the sign of zero.
-    require(np.ndim(sample_of(lowest)) == np.ndim(sample_of(highest)) == 0, "the bounds are not constants")
+    require(np.ndim(lowest) == np.ndim(highest) == 0, "the bounds are not constants")
     return steps.apply(block_functions.clip_ufunc(), block, lowest, highest)
 
 
-def astype(_: Any, block: Any, astype_dtype: Any, copy: bool = True) -> Any:
+def astype(_: Original, block: object, astype_dtype: Any, copy: bool = True) -> Block:
     block = as_block(block)
     if (result := steps.cast(block, astype_dtype)) is not block or not copy:
         return result
     return Lazy(Operation.COPY, (block,), block.shape, sample_of(block).copy("K"), cost=0)
+
+
+def _operands_example(function: np.ufunc, block: Array) -> Example:
+    loops = OPERATORS.get(function.__name__, function)
+    takes_floats = "f" * loops.nin + "->" in "".join(loops.types)
+    first = block if takes_floats else np.arange(block.size).reshape(block.shape)
+    return example(first) if loops.nin == 1 else example(first, 3)
+
+
+_elementwise: Final = functools.partial(pure, role=Role.KEEPS_SIZE)
+
+for _name in OPERATORS:
+    _elementwise("_operator", _name, Rule(operator, _operands_example, broadcasts=True))
+_elementwise("_operator", "pos")
+_elementwise("_operator", "pow", Rule(power, lambda _, block: example(block, 3)))
+_elementwise("dask.array.chunk", "astype", Rule(astype, lambda _, block: example(block, astype_dtype="f8")))
+_elementwise("dask.array.reductions", "_sqrt", Rule(sqrt, lambda _, block: example(block)))
+_elementwise("numpy", "clip", Rule(clip, lambda _, block: example(block, 0.5, 2)), positional_max=3)
+_elementwise("numpy", "ufunc", Rule(ufunc, _operands_example, broadcasts=True))
+_elementwise("numpy", "where", Rule(where, lambda _, block: example(block > 1, block, np.nan)), positional_max=3)
+
+for _name in "around", "imag", "real", "round":
+    pure("numpy", _name)
+# These call the function among their arguments.
+pure("dask.array.core", "_enforce_dtype")
+pure("dask.array.core", "_pass_extra_kwargs")

@@ -2,51 +2,59 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 import math
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 import numpy as np
-from numpy.lib.array_utils import normalize_axis_tuple
 
 from starling._blocks.decline import require
 from starling._blocks.engine import lazy, passes, steps
-from starling._blocks.engine.lazy import Lazy, LazyList, as_block
+from starling._blocks.engine.lazy import Block, Lazy, LazyList, as_block
+from starling._blocks.rules.declaring import Original, example, pure
+from starling._dask_compat.known_functions import (
+    Role,
+    Rule,
+)
 
 
-def make_list(_: Any, *items: Any, typ: Any = None, constructor: Any = None) -> Any:
+def make_list(_: Original, *items: object, typ: object = None, constructor: object = None) -> LazyList:
     require((typ or constructor) is list, "the container is not a list")
     return LazyList(items)
 
 
-def transpose(_: Any, block: Any, axes: Sequence[int]) -> Any:
+def transpose(_: Original, block: object, axes: Sequence[int]) -> Block:
     block = as_block(block)
     require(len(axes) == block.ndim, "NumPy refuses the axes")
-    return steps.transpose(block, normalize_axis_tuple(axes, block.ndim))
+    return steps.transpose(block, np.lib.array_utils.normalize_axis_tuple(axes, block.ndim))
 
 
-def sliding_window_view(_: Any, block: Any, window_shape: Any, axis: Any) -> Any:
+def sliding_window_view(_: Original, block: object, window_shape: Any, axis: Any) -> Block:
     block = as_block(block)
     require(type(window_shape) is type(axis) is tuple and 0 not in window_shape, "the windows have another form")
-    return steps.windows(block, window_shape, normalize_axis_tuple(axis, block.ndim, allow_duplicate=True))
+    return steps.windows(
+        block, window_shape, np.lib.array_utils.normalize_axis_tuple(axis, block.ndim, allow_duplicate=True)
+    )
 
 
-def getitem(_: Any, block: Any, index: Any) -> Any:
+def getitem(_: Original, block: object, index: tuple[int | slice | None, ...]) -> Block:
     """Dask copies a slice that is at most half of its block."""
     require(
-        type(index) is tuple and all(it is None or type(it) in (int, slice) for it in index), "the index is not basic"
+        type(index) is tuple and all(item is None or type(item) in (int, slice) for item in index),
+        "the index is not basic",
     )
     array = passes.force(as_block(block))
     view = as_block(array[index])
     return lazy.borrow(view) if array.size >= 2 * view.size else view
 
 
-def concatenate_shaped(_: Any, blocks: Any, shape: Sequence[int]) -> Any:
+def concatenate_shaped(_: Original, blocks: Any, shape: Sequence[int]) -> Block:
     return _concatenate(list(map(as_block, blocks)), tuple(shape))
 
 
-def concatenate_axes(_: Any, blocks: Any, axes: Sequence[int]) -> Any:
+def concatenate_axes(_: Original, blocks: Any, axes: Sequence[int]) -> Block:
     for _axis in axes:
         require(isinstance(blocks, list) and len(blocks) == 1, "there are several blocks")
         (blocks,) = blocks
@@ -55,20 +63,83 @@ def concatenate_axes(_: Any, blocks: Any, axes: Sequence[int]) -> Any:
     return _concatenate([block], (1,) * block.ndim)
 
 
-def _concatenate(blocks: list[Any], grid: tuple[int, ...]) -> Any:
+def _concatenate(blocks: list[Block], grid: tuple[int, ...]) -> Block:
     """Computes each block into its place in a result in C order."""
     first = blocks[0]
     require(len(blocks) == math.prod(grid), "the grid does not match the blocks")
-    require(all((it.dtype, it.ndim) == (first.dtype, len(grid)) for it in blocks), "the blocks differ in their types")
+    require(
+        all((block.dtype, block.ndim) == (first.dtype, len(grid)) for block in blocks),
+        "the blocks differ in their types",
+    )
     if len(blocks) == 1:
         return lazy.borrow(first)
-    lengths = [[blocks[at * math.prod(grid[axis + 1 :])].shape[axis] for at in range(n)] for axis, n in enumerate(grid)]
-    require([it.shape for it in blocks] == list(itertools.product(*lengths)), "the blocks differ in their shapes")
-    result = np.empty([sum(it) for it in lengths], first.dtype)
-    slices = (itertools.starmap(slice, itertools.pairwise([0, *itertools.accumulate(it)])) for it in lengths)
+    lengths = []
+    for axis, count in enumerate(grid):
+        stride = math.prod(grid[axis + 1 :])
+        lengths.append([blocks[position * stride].shape[axis] for position in range(count)])
+    require([block.shape for block in blocks] == list(itertools.product(*lengths)), "the blocks differ in their shapes")
+    result = np.empty([sum(sizes) for sizes in lengths], first.dtype)
+    slices = (itertools.starmap(slice, itertools.pairwise([0, *itertools.accumulate(sizes)])) for sizes in lengths)
     for block, box in zip(blocks, itertools.product(*slices), strict=True):
         if type(block) is Lazy:
             passes.store(block, result[box])
         else:
             result[box] = block
     return result
+
+
+_layout_rule: Final = functools.partial(Rule, is_worthwhile=False)
+
+pure(
+    "dask._task_spec",
+    "_identity_cast",
+    _layout_rule(make_list, lambda _, block: example(block, 1, typ=list), is_for_any_size=True),
+    role=Role.COLLECTS,
+)
+pure(
+    "dask._task_spec",
+    "NestedContainer.to_container",
+    _layout_rule(make_list, lambda _, block: example(block, 1, constructor=list), is_for_any_size=True),
+    role=Role.COLLECTS,
+)
+pure("dask.array.chunk", "getitem", _layout_rule(getitem, lambda _, block: example(block, (1, None, slice(1, 3)))))
+pure("dask.array.core", "concatenate_axes", _layout_rule(concatenate_axes, lambda _, block: example([[block]], (0, 2))))
+pure(
+    "dask.array.core",
+    "concatenate_shaped",
+    _layout_rule(concatenate_shaped, lambda _, block: example([block, block[:, 1:]], (1, 2, 1))),
+)
+pure(
+    "numpy", "transpose", _layout_rule(transpose, lambda _, block: example(block, axes=(1, 2, 0))), role=Role.KEEPS_SIZE
+)
+pure(
+    "numpy.lib.stride_tricks",
+    "sliding_window_view",
+    _layout_rule(sliding_window_view, lambda _, block: example(block, (3,), (1,))),
+    positional_max=3,
+)
+
+# The other functions that move elements.
+pure("_operator", "getitem")
+pure("dask.array._shuffle", "_getitem")
+pure("dask.array._shuffle", "concatenate_arrays")
+pure("dask.array.core", "_np_vindex")
+pure("dask.array.core", "concatenate3")
+pure("dask.array.core", "finalize", role=Role.COLLECTS)
+pure("dask.array.overlap", "_trim")
+pure("dask.array.reshape", "_reshape_blockwise")
+pure("dask.utils", "M.reshape")
+pure("dask.utils", "M.transpose")
+pure("starling._shuffle.arrays.rechunk", "read_boxes", role=Role.KEEPS_SIZE)
+pure("starling._shuffle.arrays.rechunk", "write_block")
+pure("starling._shuffle.arrays.shuffle", "read_positions")
+pure("starling._shuffle.arrays.shuffle", "write_positions")
+for _name in "broadcast_to", "expand_dims", "reshape", "squeeze":
+    pure("numpy", _name)
+
+# The functions that create blocks.
+pure("dask.array.random", "_apply_random", role=Role.GENERATES_BLOCK)
+pure("dask.array.random", "_apply_random_func", role=Role.GENERATES_BLOCK)
+pure("dask.array.wrap", "_broadcast_trick_inner", role=Role.KEEPS_SIZE)
+for _name in "empty_like", "full_like", "ones_like", "zeros_like":
+    pure("numpy", _name)

@@ -6,15 +6,24 @@ a product, and one with gaps a small system of normal equations, which is well c
 
 from __future__ import annotations
 
-from typing import Any, Final
+import importlib.util
+from typing import Final
 
 import numpy as np
 
-from starling._blocks.decline import require
+from starling._blocks.decline import require, require_values
 from starling._blocks.engine import passes, steps
 from starling._blocks.engine.folds import fold
-from starling._blocks.engine.lazy import as_block, is_plain
-from starling._dask_compat.block_functions import name_of
+from starling._blocks.engine.lazy import Array, as_block, is_plain
+from starling._blocks.engine.passes import SUM
+from starling._blocks.rules.declaring import Original, example, pure
+from starling._dask_compat.known_functions import (
+    Example,
+    Rounding,
+    Rule,
+    find_function,
+    known_name,
+)
 
 _CONDITION_MAX: Final = 1e6
 """For a worse matrix of terms, the original function decides on its rank."""
@@ -24,9 +33,18 @@ _SLAB_ELEMENTS: Final = 1 << 19
 """So many elements are fitted at once, and stay in the cache."""
 
 
-def polyfit(original: Any, block: Any, func1d: Any, func1d_axis: int, func1d_args: Any, func1d_kwargs: Any) -> Any:
-    require(name_of(func1d) == "xarray.nanpolyfit_1d", "the function of each series is not known")
-    block, (terms,), cutoff = passes.force(as_block(block)), func1d_args, func1d_kwargs.get("rcond")
+def polyfit(
+    original: Original,
+    block: object,
+    func1d: Original,
+    func1d_axis: int,
+    func1d_args: tuple[Array],
+    func1d_kwargs: dict[str, float],
+) -> Array:
+    require(known_name(func1d) == "xarray:_nanpolyfit_1d", "the function of each series is not known")
+    block = passes.force(as_block(block))
+    (terms,) = func1d_args
+    cutoff = func1d_kwargs.get("rcond")
     require(block.ndim == 2 and func1d_axis == 0 and block.dtype.kind == "f", "the series are not columns of floats")
     require(is_plain(terms) and terms.dtype == np.float64 and terms.ndim == 2, "the terms are not a matrix of float64")
     require(len(block) == len(terms) > terms.shape[1] and np.isfinite(terms).all(), "there are too few points")
@@ -45,11 +63,12 @@ def polyfit(original: Any, block: Any, func1d: Any, func1d_axis: int, func1d_arg
     return result
 
 
-def _fit(series: Any, basis: Any) -> tuple[Any, Any, Any, Any]:
+def _fit(series: Array, basis: Array) -> tuple[Array, Array, Array, Array]:
     """For each column: its weights of the basis, its sum of squared residuals, its count, and whether it is solved."""
-    (length, rank), is_missing = basis.shape, steps.apply(np.isnan, series)
-    sums, counts = (it[0] for it in fold(series, (0,), passes.Fold.SUM, True, np.int64))
-    require(np.isfinite(sums).all(), "a series has infinities")
+    length, rank = basis.shape
+    is_missing = steps.apply(np.isnan, series)
+    sums, counts = (output[0] for output in fold(series, (0,), SUM, True, np.int64))
+    require_values(np.isfinite(sums).all(), "a series has infinities")
     values = passes.force(steps.cast(steps.where(is_missing, 0, series), np.float64))
     weights, is_solved = basis.T @ values, counts == length
     if len(ragged := np.flatnonzero((counts > rank) & ~is_solved)):
@@ -61,5 +80,16 @@ def _fit(series: Any, basis: Any) -> tuple[Any, Any, Any, Any]:
         weights[:, ragged] = np.linalg.solve(systems[is_stable], weights[:, ragged].T[..., None])[..., 0].T
         is_solved[ragged] = True
     residuals = steps.apply(np.subtract, series, basis @ weights)
-    squares, _ = fold(steps.apply(np.square, residuals), (0,), passes.Fold.SUM, True)
+    squares, _ = fold(steps.apply(np.square, residuals), (0,), SUM, True)
     return weights, squares[0], counts, is_solved
+
+
+def _fit_example(_: Original, block: Array) -> Example:
+    require(importlib.util.find_spec("xarray"), "the function of each series is not known")
+    importlib.import_module("xarray.core.nputils")
+    terms = np.vander(np.linspace(-1, 1, 20), 2)
+    return example(block.reshape(20, 6), find_function("xarray:_nanpolyfit_1d"), 0, (terms,), {})
+
+
+pure("dask.array.routines", "_inner_apply_along_axis", Rule(polyfit, _fit_example, rounding=Rounding.FIT))
+pure("xarray.core.nputils", "_nanpolyfit_1d")

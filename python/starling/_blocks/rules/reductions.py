@@ -3,44 +3,49 @@ for variances and the positions of extremes. The results have the form that Dask
 
 from __future__ import annotations
 
+import functools
 import math
 import string
 from typing import Any, Final
 
 import numpy as np
 
-from starling._blocks.decline import Declined, require
+from starling._blocks.decline import require, require_values
 from starling._blocks.engine import lazy, steps
 from starling._blocks.engine.folds import axes_of, count_dtype_for, count_true, fold
-from starling._blocks.engine.lazy import Partial, as_block, sample_of
-from starling._blocks.engine.passes import Fold, force
-from starling._dask_compat.block_functions import name_of
+from starling._blocks.engine.lazy import Array, Block, Partial, as_block, sample_of
+from starling._blocks.engine.passes import MAX, MIN, SUM, Fold, force
+from starling._blocks.rules.declaring import Original, example, pure
+from starling._dask_compat.known_functions import (
+    Example,
+    Rounding,
+    Rule,
+    find_function,
+    known_name,
+)
 
-FOLDS: Final = {
-    "dask.chunk_max": (Fold.MAX, False),
-    "dask.chunk_min": (Fold.MIN, False),
-    "dask.nanmax_skip": (Fold.MAX, True),
-    "dask.nanmin_skip": (Fold.MIN, True),
-    "numpy.all": (Fold.MIN, False),
-    "numpy.any": (Fold.MAX, False),
-    "numpy.max": (Fold.MAX, False),
-    "numpy.min": (Fold.MIN, False),
-    "numpy.nansum": (Fold.SUM, True),
-    "numpy.sum": (Fold.SUM, False),
-}
-"""The fold of each function, and whether it skips NaN."""
+_PRODUCT: Final = Fold(4)
 _COLUMNS_MIN: Final = 256
 """A cumulative sum adds whole slices if they have so many elements."""
 
 
-def reduce(original: Any, block: Any, axis: Any = None, *, keepdims: bool = False, **dtype: Any) -> Any:
+def reduce(
+    kind: Fold,
+    skips_nan: bool,
+    original: Original,
+    block: object,
+    axis: Any = None,
+    *,
+    keepdims: bool = False,
+    **dtype: object,
+) -> Block:
     require(dtype.keys() <= {"dtype"}, "the reduction has further options")
-    block, (kind, skips_nan) = as_block(block), FOLDS[name_of(original) or ""]
+    block = as_block(block)
     axes = axes_of(block, axis)
     require(keepdims or len(axes) < block.ndim, "the result is a scalar")
     result_dtype = original(np.zeros(1, block.dtype), axis=0, keepdims=True, **dtype).dtype
     require(block.dtype.kind == "f" or result_dtype.kind != "f" or not skips_nan, "NumPy casts without skipping")
-    if block.dtype == bool and kind is Fold.SUM and result_dtype == np.int64:
+    if block.dtype == bool and kind is SUM and result_dtype == np.int64:
         result = count_true(block, axes)
     elif keepdims and block.dtype == result_dtype and original is np.sum and all(block.shape[at] == 1 for at in axes):
         # As after `einsum`. NumPy adds each element to 0, which changes the sign of -0.0.
@@ -50,7 +55,18 @@ def reduce(original: Any, block: Any, axis: Any = None, *, keepdims: bool = Fals
     return lazy.widen(result if keepdims else result.squeeze(axes), result_dtype)
 
 
-def mean_chunk(_: Any, block: Any, *, dtype: Any, axis: Any, keepdims: bool, **functions: Any) -> Any:
+def product(original: Original, block: object, axis: Any = None, *, keepdims: bool = False, **dtype: object) -> Array:
+    """Declines floats whose product could overflow or underflow in some order, since NumPy's order then matters."""
+    block = as_block(block)
+    if original is np.nanprod and block.dtype.kind == "f":
+        block = steps.where(steps.apply(np.isnan, block), 1, block)
+    result = force(reduce(_PRODUCT, False, original, block, axis, keepdims=keepdims, **dtype))
+    if result.dtype.kind == "f":
+        require_values(not np.isinf(result).any(), "a partial product may be zero or infinite")
+    return result
+
+
+def mean_chunk(_: Original, block: object, *, dtype: Any, axis: Any, keepdims: bool, **functions: Any) -> Any:
     block = as_block(block)
     count_dtype = count_dtype_for(math.prod(block.shape[at] for at in axes_of(block, axis)), dtype)
     total, count = _sum_and_count(block, axis, keepdims, dtype, count_dtype, **functions)
@@ -58,7 +74,14 @@ def mean_chunk(_: Any, block: Any, *, dtype: Any, axis: Any, keepdims: bool, **f
 
 
 def moment_chunk(
-    _: Any, block: Any, *, dtype: Any, axis: Any, keepdims: bool, implicit_complex_dtype: bool = False, **functions: Any
+    _: Original,
+    block: object,
+    *,
+    dtype: Any,
+    axis: Any,
+    keepdims: bool,
+    implicit_complex_dtype: bool = False,
+    **functions: Any,
 ) -> Any:
     require(not implicit_complex_dtype, "the block is complex")
     block = as_block(block)
@@ -68,66 +91,82 @@ def moment_chunk(
         mean = total / count
     squares = steps.apply(np.square, steps.apply(np.subtract, block, mean))
     skips_nan = functions.get("sum") is np.nansum
-    moment, _ = fold(steps.cast(squares, dtype), axes_of(block, axis), Fold.SUM, skips_nan)
+    moment, _ = fold(steps.cast(squares, dtype), axes_of(block, axis), SUM, skips_nan)
     return {"total": total, "n": count, "M": moment[..., None]}
 
 
 def _sum_and_count(
-    block: Any, axis: Any, keepdims: bool, dtype: Any, count_dtype: Any, sum: Any = np.sum, numel: Any = None
+    block: Block,
+    axis: Any,
+    keepdims: bool,
+    dtype: Any,
+    count_dtype: Any,
+    sum: Original = np.sum,
+    numel: Original | None = None,
+    **others: object,
 ) -> tuple[Any, Any]:
-    functions = name_of(sum), "dask.numel" if numel is None else name_of(numel)
-    skips_nan = functions == ("numpy.nansum", "dask.nannumel")
-    require(skips_nan or functions == ("numpy.sum", "dask.numel"), "the reduction has other functions")
+    require(not others, "the reduction has further options")
+    functions = known_name(sum), "dask:numel" if numel is None else known_name(numel)
+    skips_nan = functions == ("numpy:nansum", "dask:nannumel")
+    require(skips_nan or functions == ("numpy:sum", "dask:numel"), "the reduction has other functions")
     require(keepdims and np.dtype(dtype).kind == "f", "the result is not of floats")
     axes = axes_of(block, axis)
-    total, count = fold(steps.cast(block, dtype), axes, Fold.SUM, skips_nan, count_dtype if skips_nan else None)
+    total, count = fold(steps.cast(block, dtype), axes, SUM, skips_nan, count_dtype if skips_nan else None)
     length = np.array(math.prod(block.shape[at] for at in axes), count_dtype)
     return total, count if skips_nan else np.broadcast_to(length, total.shape)
 
 
-def arg_chunk(original: Any, extreme: Any, position: Any, block: Any, axis: Any, offset: Any) -> Any:
+def arg_chunk(original: Original, extreme: Original, position: Original, block: object, axis: Any, offset: Any) -> Any:
     """The position is the least index at which the block has its extreme."""
     block = as_block(block)
     require(len(axis) == 1 < block.ndim, "the position is one in the whole array")
-    names = name_of(extreme), name_of(position)
-    kind = Fold.MAX if "max" in str(names[0]) else Fold.MIN
-    word = kind.name.lower()
-    skips_nan = names == (f"numpy.nan{word}", f"dask.nanarg{word}")
-    require(skips_nan or names == (f"numpy.{word}", f"numpy.arg{word}"), "the reduction has other functions")
+    names = known_name(extreme), known_name(position)
+    kind = MAX if "max" in str(names[0]) else MIN
+    word = "max" if kind is MAX else "min"
+    skips_nan = names == (f"numpy:nan{word}", f"dask:_nanarg{word}")
+    require(skips_nan or names == (f"numpy:{word}", f"numpy:arg{word}"), "the reduction has other functions")
     (at,) = axes = axes_of(block, tuple(axis))
     values, _ = fold(block, axes, kind, skips_nan)
     # NumPy takes NaN for an infinity here, and warns of slices that have nothing else.
-    require(not skips_nan or np.isfinite(values).all(), "an extreme is not finite")
+    if skips_nan:
+        require_values(np.isfinite(values).all(), "an extreme is not finite")
     is_extreme = steps.apply(np.equal, block, values)
     if np.isnan(values).any():
         is_extreme = steps.apply(np.logical_or, is_extreme, steps.apply(np.isnan, block))
     indices = np.arange(block.shape[at]).reshape((-1,) + (1,) * (block.ndim - at - 1))
-    positions, _ = fold(steps.where(is_extreme, indices, block.shape[at]), axes, Fold.MIN, False)
+    positions, _ = fold(steps.where(is_extreme, indices, block.shape[at]), axes, MIN, False)
     return original(lambda *_, **__: values, lambda *_, **__: positions, block, axis, offset)
 
 
 def einsum(
-    _: Any, first: Any, second: Any, *, subscripts: str, kernel_dtype: Any, ncontract_inds: int, optimize: Any = False
+    _: Original,
+    first: object,
+    second: object,
+    *,
+    subscripts: str,
+    kernel_dtype: Any,
+    ncontract_inds: int,
+    optimize: Any = False,
 ) -> Any:
     """A weighted sum: one operand has all the axes."""
-    terms, _, kept = subscripts.partition("->")
+    terms, _arrow, kept = subscripts.partition("->")
     blocks, letters = [as_block(first), as_block(second)], terms.split(",")
     every = max(letters, key=len)
     require(set(terms + kept) <= {*every, ","} & {*string.ascii_letters, ","}, "no operand has all the axes")
-    require(all(len(set(it)) == len(it) for it in (*letters, kept)), "an axis is repeated")
-    require([len(it) for it in letters] == [it.ndim for it in blocks], "NumPy refuses the subscripts")
+    require(all(len(set(term)) == len(term) for term in (*letters, kept)), "an axis is repeated")
+    require(list(map(len, letters)) == [block.ndim for block in blocks], "NumPy refuses the subscripts")
     require(kernel_dtype is None and optimize is False, "the product has further options")
     aligned = []
     for block, own in zip(blocks, letters, strict=True):
-        padded = "".join(it for it in every if it not in own) + own
-        aligned.append(steps.transpose(block, [padded.index(it) for it in every]))
+        padded = "".join(letter for letter in every if letter not in own) + own
+        aligned.append(steps.transpose(block, [padded.index(letter) for letter in every]))
     axes = tuple(at for at, letter in enumerate(every) if letter not in kept)
-    total, _ = fold(steps.apply(np.multiply, *aligned, warns_as=""), axes, Fold.SUM, False)
+    total = fold(steps.apply(np.multiply, *aligned, warns_as=""), axes, SUM, False)[0]
     result = total.transpose([*map(every.index, kept), *axes])
     return result.reshape(result.shape[: len(kept)] + (1,) * ncontract_inds)
 
 
-def cumsum(original: Any, block: Any, axis: int, dtype: Any = None) -> Any:
+def cumsum(original: Original, block: object, axis: int, dtype: Any = None) -> Any:
     """Adds one slice after another, which keeps NumPy's bits. NumPy itself walks along the axis for each element."""
     block = as_block(block)
     require(type(axis) is int and block.size >= _COLUMNS_MIN * block.shape[axis], "the axis is too long")
@@ -139,10 +178,66 @@ def cumsum(original: Any, block: Any, axis: int, dtype: Any = None) -> Any:
     result = np.empty_like(sample, shape=block.shape)
     target = np.moveaxis(result, axis, 0)
     target[0] = source[0]
+    is_finite = True
     try:
         with np.errstate(over="raise", invalid="raise"):
             for at in range(1, len(target)):
                 np.add(target[at - 1], source[at], out=target[at])
     except FloatingPointError:
-        raise Declined("the sum is not finite") from None
+        is_finite = False
+    require_values(is_finite, "the sum is not finite")
     return result
+
+
+def _fold_example(_: Original, block: Array) -> Example:
+    # A product declines zeros.
+    return example(block + 0.5, axis=(1,), keepdims=True)
+
+
+def _logical_example(_: Original, block: Array) -> Example:
+    return example(np.concatenate([block > 0.5, block > 2.5]), axis=(1,), keepdims=True)
+
+
+def _skipping_example(_: Original, block: Array) -> Example:
+    count = find_function("dask:nannumel")
+    return example(block, sum=np.nansum, numel=count, dtype=block.dtype, axis=(1,), keepdims=True)
+
+
+def _weighting_example(_: Original, block: Array) -> Example:
+    return example(block, np.arange(5.0), subscripts="abc,b->ca", kernel_dtype=None, ncontract_inds=1)
+
+
+def _fold_rule(kind: Fold, reduces_by: np.ufunc | None, skips_nan: bool = False) -> Rule:
+    is_logical = reduces_by in (np.logical_and, np.logical_or)
+    return Rule(
+        functools.partial(reduce, kind, skips_nan),
+        _logical_example if is_logical else _fold_example,
+        rounding=Rounding.REDUCTION if kind is SUM else Rounding.EXACT,
+        reduces_by=reduces_by,
+    )
+
+
+pure("numpy", "all", _fold_rule(MIN, np.logical_and))
+pure("numpy", "any", _fold_rule(MAX, np.logical_or))
+pure("numpy", "max", _fold_rule(MAX, np.maximum))
+pure("numpy", "min", _fold_rule(MIN, np.minimum))
+pure("numpy", "sum", _fold_rule(SUM, np.add))
+pure("numpy", "nansum", _fold_rule(SUM, None, skips_nan=True))
+pure("numpy", "prod", Rule(product, _fold_example, rounding=Rounding.REDUCTION, reduces_by=np.multiply))
+pure("numpy", "nanprod", Rule(product, _fold_example, rounding=Rounding.REDUCTION))
+for _name in "cumsum", "nancumsum":
+    pure("numpy", _name, Rule(cumsum, lambda _, block: example(np.tile(block, 9), 0)))
+for _name in "argmax", "argmin", "cumprod", "nancumprod", "nanmax", "nanmin":
+    pure("numpy", _name)
+
+_DASK: Final = "dask.array.reductions"
+pure(_DASK, "chunk_max", _fold_rule(MAX, np.maximum))
+pure(_DASK, "chunk_min", _fold_rule(MIN, np.minimum))
+pure(_DASK, "_nanmax_skip", _fold_rule(MAX, np.fmax, skips_nan=True))
+pure(_DASK, "_nanmin_skip", _fold_rule(MIN, np.fmin, skips_nan=True))
+pure(_DASK, "arg_chunk", Rule(arg_chunk, lambda _, block: example(np.max, np.argmax, block, (1,), 10)))
+pure(_DASK, "mean_chunk", Rule(mean_chunk, _skipping_example, rounding=Rounding.REDUCTION))
+pure(_DASK, "moment_chunk", Rule(moment_chunk, _skipping_example, rounding=Rounding.REDUCTION))
+for _name in "_nanargmax", "_nanargmin", "nannumel", "numel":
+    pure(_DASK, _name)
+pure("dask.array.einsumfuncs", "chunk_einsum", Rule(einsum, _weighting_example, rounding=Rounding.WEIGHTED_SUM))

@@ -7,12 +7,23 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
+from starling._blocks import checks
 from starling._blocks.chunks.netcdf_variables import NetcdfChunks
 from starling._blocks.chunks.zarr_arrays import ZarrChunks, class_name
-from starling._blocks.decline import Declined, require
+from starling._blocks.decline import Declined, WriteFailed, is_dry_run, require, require_values
 from starling._blocks.engine import passes, steps
-from starling._blocks.engine.lazy import Lazy
+from starling._blocks.engine.lazy import Array, Block, Lazy, as_block
+from starling._blocks.rules.declaring import Original, example, pure
 from starling._dask_compat import block_functions
+from starling._dask_compat.known_functions import (
+    Check,
+    Example,
+    Role,
+    Rule,
+    add_rule,
+    file_functions,
+    record_of,
+)
 from starling.errors import FutureCancelledError
 
 _NETCDF_WRAPPERS: Final = ("xarray.NetCDF4ArrayWrapper", "xarray.H5NetCDFArrayWrapper")
@@ -28,7 +39,7 @@ class Read(NamedTuple):
 
 def plan_read(source: Any, index: Any, asarray: bool = True, lock: Any = None) -> Read:
     require(asarray and not lock, "the read has a lock of the program")
-    require(type(index) is tuple and all(type(it) in (int, slice) for it in index), "the selection is not basic")
+    require(type(index) is tuple and all(type(item) in (int, slice) for item in index), "the selection is not basic")
     if class_name(source) == "zarr.Array":
         return Read(ZarrChunks(source), index, [])
     require(class_name(source) == _TRANSPARENT_WRAPPERS[0], f"the source is a {type(source).__name__}")
@@ -72,21 +83,29 @@ def is_remote(*args: Any) -> bool:
     return isinstance(chunks, ZarrChunks) and chunks.is_remote
 
 
-def read(_: Any, *args: Any, **options: Any) -> Any:
-    chunks, selection, decoders = plan_read(*args, **options)
-    block = chunks.read(selection)
+def read(_: Original, source: Any, index: Any, asarray: bool = True, lock: object = None) -> Block:
+    chunks, selection, decoders = plan_read(source, index, asarray, lock)
+    if is_dry_run():
+        chunks.check_read(selection)
+        return np.zeros(np.broadcast_to(False, source.shape)[index].shape, source.dtype)
+    block: object = chunks.read(selection)
     for decoder in reversed(decoders):
         try:
-            rule = _DECODERS.get(block_functions.name_of(getattr(decoder, "func", None)))
-            if rule is None or decoder.args:
-                raise Declined("the decoder is not known")
-            block = rule(block, **decoder.keywords)
+            block = _decode(decoder, block)
         except Declined:
             block = decoder(passes.force(block))
     return block if type(block) is Lazy else np.asarray(block)
 
 
-def _mask(block: Any, encoded_fill_values: Any, decoded_fill_value: Any, dtype: Any) -> Any:
+def _decode(decoder: Any, block: object) -> object:
+    record = record_of(getattr(decoder, "func", None))
+    if record is None or record.rule is None or record.package != "xarray" or decoder.args:
+        raise Declined("the decoder is not known")
+    checks.require_checked(record, decoder.func)
+    return record.rule.replace(decoder.func, block, **decoder.keywords)
+
+
+def _mask(_: Original, block: Block, encoded_fill_values: Any, decoded_fill_value: Any, dtype: Any) -> Block:
     masked = block = steps.cast(block, block.dtype if dtype is None else dtype)
     for value in encoded_fill_values:
         require(block.dtype.kind == "f", "the values are masked by an integer")
@@ -94,7 +113,7 @@ def _mask(block: Any, encoded_fill_values: Any, decoded_fill_value: Any, dtype: 
     return masked
 
 
-def _scale(block: Any, scale_factor: Any, add_offset: Any, dtype: Any) -> Any:
+def _scale(_: Original, block: Block, scale_factor: Any, add_offset: Any, dtype: Any) -> Block:
     require(np.dtype(dtype).kind == "f", "the values are scaled to integers")
     block = steps.cast(block, dtype)
     for ufunc, operand in (np.multiply, scale_factor), (np.add, add_offset):
@@ -104,15 +123,9 @@ def _scale(block: Any, scale_factor: Any, add_offset: Any, dtype: Any) -> Any:
     return block
 
 
-_DECODERS: Final[dict[str | None, Callable[..., Any]]] = {
-    "xarray.apply_mask": _mask,
-    "xarray.scale_offset_decoding": _scale,
-}
-
-
 def write(
-    original: Any,
-    block: Any,
+    original: Original,
+    block: object,
     target: Any,
     index: Any,
     *,
@@ -121,6 +134,47 @@ def write(
     return_stored: bool,
     load_stored: bool,
 ) -> None:
-    require(index and not lock and not return_stored, "the write has a lock, or returns the stored block")
-    fuse_slice = block_functions.helper_of(original, "fuse_slice")
-    ZarrChunks(target).write(fuse_slice(region, index) if region else index, block)
+    require(not lock, "the write has a lock")
+    require(not return_stored, "the write returns what it has stored")
+    require(index, "the block is a scalar")
+    selection = block_functions.helper_of(original, "fuse_slice")(region, index) if region else index
+    chunks = ZarrChunks(target)
+    if is_dry_run():
+        chunks.check_write(selection, as_block(block))
+        return require_values(False, "a chunk has only the fill value")
+    try:
+        chunks.write(selection, block)
+    except Declined:
+        raise
+    except Exception as error:
+        raise WriteFailed(error) from error
+
+
+def _write_example(_: Original, block: Array) -> Example:
+    """Writes one of two chunks of an array in memory."""
+    reason = block_functions.why_unknown("zarr")
+    require(not reason, str(reason))
+    import zarr
+
+    # The rule declines a user's stores in memory, which it tells from this one by their class.
+    class ExampleStore(zarr.storage.MemoryStore):  # type: ignore[misc, unused-ignore]
+        pass
+
+    length = len(block)
+    shape = (2 * length, *block.shape[1:])
+    target = zarr.create_array(
+        ExampleStore(), shape=shape, chunks=block.shape, dtype=block.dtype, config={"order": "C"}
+    )
+    index = tuple(slice(0, size) for size in block.shape)
+    region = (slice(length, 2 * length), *index[1:])
+    options = {"region": region, "lock": False, "return_stored": False, "load_stored": False}
+    return Example([block, target, index], options, read_back=lambda: target[:])
+
+
+for _reader in file_functions.READERS:
+    if _reader.role is Role.READS_BLOCK:
+        add_rule(_reader, Rule(read, Check.FIRST_BLOCK, is_for_any_size=True))
+add_rule(file_functions.STORE_BLOCK, Rule(write, _write_example, helpers=("fuse_slice",)))
+
+pure("xarray.coding.variables", "_apply_mask", Rule(_mask, lambda _, block: example(block, [0.0], np.nan, "f8")))
+pure("xarray.coding.variables", "_scale_offset_decoding", Rule(_scale, lambda _, block: example(block, 0.1, 7.3, "f4")))

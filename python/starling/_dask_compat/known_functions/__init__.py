@@ -6,7 +6,16 @@ without NumPy. This package imports neither Dask nor NumPy.
 """
 
 from starling._dask_compat.known_functions import file_functions
-from starling._dask_compat.known_functions.record import Access, Check, Example, KnownFunction, Role, Rule, Source
+from starling._dask_compat.known_functions.record import (
+    Access,
+    Check,
+    Example,
+    KnownFunction,
+    Role,
+    Rounding,
+    Rule,
+    Source,
+)
 from starling._dask_compat.known_functions.registry import (
     UFUNC,
     add_rule,
@@ -25,6 +34,7 @@ __all__ = [
     "Example",
     "KnownFunction",
     "Role",
+    "Rounding",
     "Rule",
     "Source",
     "add_rule",

@@ -61,7 +61,7 @@ class KnownFunction:
     modules: tuple[str, ...] = ()
     """Where releases define it. If empty, any module of the package may."""
     changes_arguments: bool = True
-    """False if it is known to change none, given no `out` or `overwrite_input`. A writer's target does not count."""
+    """False if it is known to change no array, given no `out` or `overwrite_input`. A store does not count."""
     positional_max: int | None = None
     """A further positional argument may be an output."""
     access: Access = Access.NONE
@@ -83,8 +83,22 @@ class Example:
 
     args: Sequence[object]
     kwargs: Mapping[str, object]
+    function: Callable[..., object] | None = None
+    """Stands for an original that each task composes anew, or that takes seconds to compile."""
     read_back: Callable[[], object] | None = None
     """For a write: gives what is compared in place of the result."""
+
+
+class Rounding(enum.Enum):
+    """Why the floats of a rule may differ from those of its original."""
+
+    EXACT = enum.auto()
+    REDUCTION = enum.auto()
+    """It combines the elements of its first argument in another order. That is a block, or has partial results."""
+    WEIGHTED_SUM = enum.auto()
+    """It sums the products of its arrays in another order."""
+    FIT = enum.auto()
+    """It solves a problem of least squares, which its arrays state, by another method."""
 
 
 class Check(enum.Enum):
@@ -103,8 +117,11 @@ class Rule:
     """Takes the original function, and a small block with NaN."""
     helpers: tuple[str, ...] = ()
     """The globals of the original's module that the rule calls or replaces. Without one of them it is off."""
-    is_exact: bool = True
-    """False if it sums or multiplies floats in another order."""
+    later_helpers: tuple[str, ...] = ()
+    """Those that only later releases have, for calls that only those make."""
+    rounding: Rounding = Rounding.EXACT
+    reduces_by: Callable[..., Any] | None = None
+    """For a reduction: the ufunc that combines two partial results as the function does."""
     is_for_any_size: bool = False
     broadcasts: bool = False
     """True if two small operands may give a large result."""

@@ -39,7 +39,7 @@ def register_with_numpy(load: Callable[[], object]) -> None:
 
 
 def _load_pending() -> None:
-    if _loaders and "numpy" in sys.modules:
+    if _loaders and sys.modules.get("numpy") is not None:
         # A loader stays in the list while it runs, so that another thread waits for the same import.
         for load in list(_loaders):
             load()

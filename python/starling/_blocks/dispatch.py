@@ -1,0 +1,157 @@
+"""Gives a call to its rule, or else to the original function with computed arguments, and counts which it was."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import itertools
+import logging
+import math
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import numpy as np
+
+from starling._blocks import checks
+from starling._blocks.comparison import OriginalCall, difference
+from starling._blocks.counts import CallKind, Outcome
+from starling._blocks.decline import Declined, RuleFailed, WriteFailed, require
+from starling._blocks.engine.lazy import Lazy
+from starling._blocks.engine.passes import can_report_errors, force
+from starling._blocks.rules.declaring import Original
+from starling._blocks.rules.partials import COMPOSED, reduces_concatenation
+from starling._dask_compat.block_functions import is_toolz
+from starling._dask_compat.known_functions import Access, KnownFunction, Role, Rule, record_of
+from starling.errors import FutureCancelledError, NativeError
+
+NO_RULE: Final = "it has no native form"
+UNKNOWN_CALL: Final = "Starling does not know the function, or one of its arguments"
+
+_logger: Final = logging.getLogger("starling.blocks")
+_logged_failures: Final[set[str]] = set()
+"""The functions of which this process has warned."""
+
+
+class Dispatcher:
+    def __init__(self, size_min: int, compares: bool) -> None:
+        self._size_min = size_min
+        self._compares = compares
+        self.counts: Counter[CallKind] = Counter()
+
+    def call(self, function: Any, args: Sequence[object], kwargs: Mapping[str, object]) -> object:
+        """For a call that changes no array. The arguments and the result may be lazy."""
+        while type(function) is functools.partial:
+            args = [*function.args, *args]
+            kwargs = {**function.keywords, **kwargs}
+            function = function.func
+        record = COMPOSED if reduces_concatenation(function) else record_of(function)
+        try:
+            result = self._offer(record, function, args, kwargs)
+        except WriteFailed as failure:
+            raise failure.error from failure.error.__cause__
+        except Declined as declined:
+            outcome: Outcome = "failed" if isinstance(declined, RuleFailed) else "declined"
+            reason = str(declined)
+        else:
+            self._count(record, function, "native", "")
+            return result
+        if is_toolz(function, "Compose"):
+            result = self.call(function.first, args, kwargs)
+            for later in function.funcs:
+                result = self.call(later, [result], {})
+            if outcome == "declined":
+                # Its parts have been counted.
+                return result
+        else:
+            result = self._call_original(function, args, kwargs)
+        # If the original has raised an error too, the fault was not the rule's.
+        self._count(record, function, outcome, reason)
+        return result
+
+    def call_unknown(self, function: Original, args: Sequence[object], kwargs: Mapping[str, object]) -> object:
+        """For a call that may do anything."""
+        result = self._call_original(function, args, kwargs)
+        self._count(None, function, "declined", UNKNOWN_CALL)
+        return result
+
+    def _offer(
+        self, record: KnownFunction | None, function: Any, args: Sequence[object], kwargs: Mapping[str, object]
+    ) -> object:
+        """The rule's result. Raises `Declined` if the original has to run."""
+        if record is None or record.rule is None:
+            raise Declined(NO_RULE)
+        rule = record.rule
+        require(rule.is_for_any_size or self._is_large(rule, args), "the block is small, or not a plain NumPy array")
+        require(can_report_errors(), "numpy.errstate asks for more than warnings")
+        # Each task has its own composition, and all share the check.
+        checks.require_checked(record, function.first.func if record is COMPOSED else function)
+        try:
+            result = self._apply(rule, function, args, kwargs)
+        except (Declined, FutureCancelledError, MemoryError, NativeError, Warning, WriteFailed):
+            raise
+        except Exception as error:
+            require(_takes_arguments(rule, args, kwargs), "the call has other arguments than the native form")
+            _logger.debug("the rule of %s has failed", record.name, exc_info=True)
+            raise RuleFailed(f"{type(error).__name__}: {error}") from None
+        if self._compares and record.access is not Access.WRITES:
+            result = force(result)
+            original = _with_computed_arguments(function, args, kwargs)
+            problem = difference(result, function(*original.args, **original.kwargs), rule.rounding, original)
+            if problem:
+                raise NativeError(f"the native form of {record.name} differs: {problem}")
+        return result
+
+    def _apply(self, rule: Rule, function: Original, args: Sequence[object], kwargs: Mapping[str, object]) -> object:
+        return rule.replace(function, *args, **kwargs)
+
+    def _call_original(self, function: Original, args: Sequence[object], kwargs: Mapping[str, object]) -> object:
+        original = _with_computed_arguments(function, args, kwargs)
+        return function(*original.args, **original.kwargs)
+
+    def _count(self, record: KnownFunction | None, function: Original, outcome: Outcome, reason: str) -> None:
+        if record is not None and record.role is Role.COLLECTS and outcome != "failed":
+            return
+        label = label_of(function)
+        self.counts[CallKind(label, outcome, reason)] += 1
+        if outcome == "failed" and label not in _logged_failures:
+            _logged_failures.add(label)
+            _logger.warning("the native form of %s has failed, so the original ran: %r", label, reason)
+        elif outcome == "declined" and record is not None and record.rule is not None:
+            _logger.debug("the rule of %s declines: %s", record.name, reason)
+
+    def _is_large(self, rule: Rule, args: Sequence[object]) -> bool:
+        """True if an argument is large, or the outer product of two. Of partial results, it looks at the first one."""
+        for value in args:
+            while isinstance(value, (list, tuple, dict)) and value:
+                value = list(value.values())[-1] if isinstance(value, dict) else value[0]
+            if type(value) is Lazy or (type(value) is np.ndarray and value.size >= self._size_min):
+                return True
+        if not rule.broadcasts:
+            return False
+        reversed_shapes = [value.shape[::-1] for value in args if type(value) is np.ndarray]
+        lengths = itertools.zip_longest(*reversed_shapes, fillvalue=1)
+        return len(reversed_shapes) == 2 and bool(math.prod(map(max, lengths)) >= self._size_min)
+
+
+def label_of(function: Any) -> str:
+    """The name of a function in reports. A composition has that of its last part."""
+    if type(function) is functools.partial:
+        return label_of(function.func)
+    if is_toolz(function, "Compose"):
+        return label_of(function.funcs[-1])
+    if type(function).__name__ == "methodcaller" and type(function).__module__ == "dask.utils":
+        return str(function.method)
+    return str(getattr(function, "__name__", type(function).__name__)).lstrip("_")
+
+
+def _with_computed_arguments(function: Original, args: Sequence[object], kwargs: Mapping[str, object]) -> OriginalCall:
+    return OriginalCall(function, list(map(force, args)), {name: force(value) for name, value in kwargs.items()})
+
+
+def _takes_arguments(rule: Rule, args: Sequence[object], kwargs: Mapping[str, object]) -> bool:
+    try:
+        inspect.signature(rule.replace).bind(None, *args, **kwargs)
+    except TypeError:
+        return False
+    return True

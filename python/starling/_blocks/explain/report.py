@@ -1,0 +1,99 @@
+"""Describes what would run inside the tasks of arrays."""
+
+from __future__ import annotations
+
+import operator
+import warnings
+from collections import Counter, defaultdict
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import numpy as np
+from dask.core import flatten
+
+from starling._blocks import settings
+from starling._blocks.engine.lazy import Lazy
+from starling._blocks.explain.stand_ins import UNKNOWN, PersistedBlocks, stand_in_for
+from starling._blocks.explain.trials import Finding, Trials, Verdict
+from starling._blocks.graph.ordering import order_region
+from starling._blocks.graph.planning import FusionPlan, plan_fusion
+from starling._dask_compat import graphs
+from starling._dask_compat.exchange import collect_cuts, select_bundle
+from starling._dask_compat.lowered import unwrap_copy
+from starling._graph.culling import needed_nodes
+from starling._graph.fusion import is_fusion_active
+from starling._graph.graph import Key, TaskGraph
+
+
+def explain(collections: Sequence[Any]) -> str:
+    lowered, _ = graphs.lower_collections(list(collections), optimize_graph=True, finalize=False)
+    graph = TaskGraph(lowered.graph, dict.fromkeys(flatten([lowered.keys])), block_bytes=lowered.block_bytes)
+    graph.nodes = needed_nodes(graph)
+    graph.outputs = set(map(graph.resolve, graph.wanted))
+    reason = settings.why_not_applied(lowered.block_bytes, len(graph.nodes))
+    if reason:
+        return f"Python: everything\n  reason: {reason}"
+    fusible = {key for key in graph.nodes if type(key) is tuple} if is_fusion_active() else ()
+    plan = plan_fusion(graph, fusible, count_threads=None)
+    # Zeros cause warnings that the real blocks would not.
+    with warnings.catch_warnings(), np.errstate(all="ignore"):
+        warnings.simplefilter("ignore")
+        findings = _try_tasks(graph, plan, PersistedBlocks(collections))
+    given_count = len(plan.steps) - len(plan.hoisted)
+    fused_count = len(plan.steps) - len(plan.region_of) + len(plan.regions)
+    return "\n".join([f"{given_count:,} tasks of blocks run as {fused_count:,}", *_format(findings)])
+
+
+def _try_tasks(graph: TaskGraph, plan: FusionPlan, persisted: PersistedBlocks) -> Counter[Finding]:
+    trials = Trials(settings.elements_min())
+    results: dict[Key, object] = {}
+
+    def value_of(key: Key) -> object:
+        if key not in results:
+            node = unwrap_copy(graph.nodes.get(key))
+            results[key] = stand_in_for(node.value) if isinstance(node, graphs.DataNode) else persisted.stand_in(key)
+        return results[key]
+
+    # Depth first, so that the later layers are reached before the limit on trials.
+    outputs = [key for key in plan.inputs if key in graph.outputs]
+    for key in order_region(list(plan.inputs), plan.inputs, outputs):
+        step = plan.steps.get(key)
+        if isinstance(unwrap_copy(graph.nodes.get(key)), graphs.DataNode):
+            continue
+        if step is None:
+            results[key] = _pass_pieces(graph, key, value_of)
+            continue
+        registers = [*map(value_of, step.inputs), *step.literals]
+        for call in step.code.calls:
+            registers.append(trials.judge(call, registers, plan.is_program(key)))
+        result = registers[step.code.results[0]]
+        # A block is computed when it leaves its task.
+        results[key] = stand_in_for(result) if type(result) is Lazy and key in plan.readers else result
+    return trials.findings
+
+
+def _pass_pieces(graph: TaskGraph, key: Key, value_of: Callable[[Key], object]) -> object:
+    """The result of a task that is no step. It is known for those of an exchange, which only select from lists."""
+    node = graph.nodes[key]
+    if getattr(node, "func", None) not in (collect_cuts, select_bundle, operator.getitem) or not node.block_fusion:
+        return UNKNOWN
+    values = {name: value_of(graph.resolve(name)) for name in node.dependencies}
+    return node(values) if all(isinstance(value, (list, tuple)) for value in values.values()) else UNKNOWN
+
+
+def _format(findings: Counter[Finding]) -> list[str]:
+    sections: dict[tuple[Verdict, str], list[str]] = defaultdict(list)
+    for finding, count in findings.most_common():
+        sections[finding.verdict, finding.reason].append(f"  {finding.function} ({count:,})")
+    lines = []
+    for (verdict, reason), entries in sorted(sections.items()):
+        lines += [_heading(verdict, reason), *entries]
+    return lines
+
+
+def _heading(verdict: Verdict, reason: str) -> str:
+    if verdict is Verdict.DECLINED:
+        return f"runs as it is, since {reason}:"
+    if verdict is Verdict.UNDECIDED:
+        return f"only the run can tell, because {reason}:"
+    return f"native, unless the run finds that {reason}:" if reason else "native:"

@@ -1,0 +1,57 @@
+"""The records of known functions, and the checks of their rules. `with_libraries.py` has those of flox and Zarr."""
+
+import dataclasses
+import functools
+
+import numpy as np
+import pytest
+from block_runs import assert_rule_is_checked, call, load_kernels, needs_libraries, outcomes, records_with_rules
+from dask.array import core, reductions
+
+from starling._dask_compat.known_functions import Access, record_of, registry
+from starling.errors import NativeWarning
+
+pytestmark = pytest.mark.linux_only
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _kernels():
+    load_kernels()
+
+
+def change_rule(monkeypatch, function, **changes):
+    record = record_of(function)
+    changed = dataclasses.replace(record, rule=dataclasses.replace(record.rule, **changes))
+    monkeypatch.setitem(registry._records, record.name, changed)
+    return changed
+
+
+def test_each_rule_has_its_helpers_and_a_check_that_a_wrong_rule_fails():
+    records = [record for record in records_with_rules() if not needs_libraries(record)]
+    assert len(records) > 60
+    for record in records:
+        assert_rule_is_checked(record)
+
+
+def test_a_rule_that_fails_its_check_warns_and_leaves_the_call_to_the_original(monkeypatch):
+    change_rule(monkeypatch, np.where, replace=lambda _, condition, chosen, other: np.where(condition, other, chosen))
+    with pytest.warns(NativeWarning, match="numpy:where fails its check"):
+        assert call(np.where, np.array([True, False]), 1, 2).tolist() == [1, 2]
+
+
+@pytest.mark.parametrize("helper", ["no_such_helper", "moment_agg"])
+def test_a_rule_is_off_if_its_helper_is_missing_or_unused(monkeypatch, helper):
+    record = change_rule(monkeypatch, reductions.mean_agg, helpers=(helper,))
+    partial = {"n": np.full((1, 2), 2), "total": np.ones((1, 2))}
+    with pytest.warns(NativeWarning, match=f"has no helper {helper}"), outcomes() as counts:
+        assert call(reductions.mean_agg, [partial], axis=(0,)).tolist() == [0.5, 0.5]
+    assert not counts
+    with pytest.raises(LookupError):
+        assert_rule_is_checked(record)
+
+
+def test_a_wrapper_with_a_known_name_is_not_trusted():
+    assert record_of(functools.wraps(np.sum)(lambda: None)) is None
+    assert record_of(functools.wraps(core.getter)(lambda: None)) is None
+    writer = record_of(functools.wraps(core.load_store_chunk)(lambda: None))
+    assert (writer.access, writer.changes_arguments, writer.rule) == (Access.WRITES, True, None)
