@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import itertools
 import json
 import pickle
@@ -48,6 +49,20 @@ class _Function(NamedTuple):
     has_numeric_keywords: bool
 
 
+@dataclasses.dataclass(slots=True)
+class _PlannedCall:
+    key: Any
+    arguments: PickledCall
+    local: bytes
+    traits: Traits
+    obstacle: str | None
+    fingerprint: bytes
+    lineage: bytes
+    entry: JournalEntry
+    loader: Call | None = None
+    """Set if the task is skipped."""
+
+
 class ResumableCalls:
     """The calls of one function with the same keyword arguments."""
 
@@ -68,7 +83,7 @@ class ResumableCalls:
         self._priority = _WANTED if is_pure else _SHARED_DRAW
         common = None if kwargs else job.functions.get(cache_key := (function.head, is_pure, session.code.reloads))
         self._has_sample = common is not None and not job.hits.wants_sample(function.name)
-        self._common: _Function = common or self._describe_function()
+        self._common: _Function = common or self._describe_function(self._get_hasher())
         # The rule of an object in a function's state may stamp files.
         if common is None and not kwargs and function.is_cacheable:
             if len(job.functions) >= _FUNCTIONS_MAX:
@@ -78,8 +93,8 @@ class ResumableCalls:
             self._priority = Priority.ALWAYS if annotation else Priority.NEVER
         job.check_environment()
 
-    def _describe_function(self) -> _Function:
-        (func, kwargs), facts, hasher = self._call, Facts(), self._get_hasher()
+    def _describe_function(self, hasher: Hasher) -> _Function:
+        (func, kwargs), facts = self._call, Facts()
         encoded = hasher.encode([func], facts) + hasher.encode(kwargs.items(), facts)
         prefix = digest(b"%b%d%b" % (encoded, self._is_pure, self._session.code.reloads))
         return _Function(prefix, facts, identity.has_rule(func), set(map(type, kwargs.values())) <= NUMBERS)
@@ -90,44 +105,95 @@ class ResumableCalls:
 
     def submit(self, key: Any, args: Sequence[Any], arguments: PickledCall, options: bytes) -> Task:
         """Like `Session.submit`, for a call with these pickled arguments."""
-        job, session, prefix = self._job, self._session, self._common.prefix
+        call = self._plan(key, args, arguments, options)
+        if self._job.is_resuming:
+            self._resume([call])
+        return self._submit(call, options)
+
+    def _plan(self, key: Any, args: Sequence[Any], arguments: PickledCall, options: bytes) -> _PlannedCall:
+        job, prefix = self._job, self._common.prefix
         local, traits = self._encode(args, arguments)
         obstacle = identity.OPTED_OUT if self._priority == _NEVER else traits.obstacle
         if self._is_for_one_worker(options):
             obstacle = _ON_ONE_WORKER
-        entry = JournalEntry(prefix, 1)
-        if not obstacle:
-            token = hash(prefix) ^ hash(local)
-            with job.lock:
-                occurrence = job.occurrences[token] = job.occurrences.get(token, -1) + 1
-                fingerprint = digest(prefix + local + b" %d" % occurrence if occurrence else prefix + local)
-                entry = identity.locate(job, session, fingerprint, traits)
-            obstacle = job.contents.volatile.get(entry.key)
+        token = hash(prefix) ^ hash(local) ^ bool(obstacle)
+        with job.lock:
+            occurrence = job.occurrences[token] = job.occurrences.get(token, -1) + 1
+        suffix = b" %d" % occurrence if occurrence else b""
         if obstacle:
-            request = identity.encode_save_request(
-                job, b"", _NEVER, save_requests.NO_FILES, rules.is_writer_obstacle(obstacle)
-            )
-            task = session.submit(key, self._function.call(arguments), options, save_request=request)
-            task.fingerprint = obstacle
-            job.summary.count({obstacle: 1}, tasks=1)
+            suffix += identity.ALWAYS_RUNS
+        fingerprint = lineage = digest(prefix + local + suffix)
+        has_futures = bool(arguments[1])
+        if has_futures and job.lineages.of_futures:
+            hasher = Hasher(job, uses_lineages=True)
+            lineage = digest(self._describe_function(hasher).prefix + self._encode(args, arguments, hasher)[0] + suffix)
+        entry = JournalEntry(lineage, job.run)
+        if not obstacle and job.is_resuming:
+            lineage = job.lineages.add_first_stamps(lineage, traits.input_stamps)
+        elif not obstacle:
+            entry = identity.locate(job, self._session, fingerprint, traits)
+        return _PlannedCall(key, arguments, local, traits, obstacle, fingerprint, lineage, entry)
+
+    def _resume(self, calls: Sequence[_PlannedCall]) -> None:
+        """Finds the calls that are skipped, and prepares the files for the others."""
+        job = self._job
+        skipped = [call for call in calls if not call.obstacle]
+        with job.lock:
+            try:
+                while True:
+                    job.effects.planned.clear()
+                    skipped = [call for call in skipped if self._look_up(call)]
+                    running = {call.entry.key: call.lineage for call in calls if call.loader is None}
+                    if not job.policy.prepare(
+                        self._session, running.values(), [self._function.name] if running else []
+                    ):
+                        break
+                for execution in job.effects.planned:
+                    job.effects.claim(execution)
+            finally:
+                job.effects.planned.clear()
+        job.lineages.record(running)
+        if running:
+            job.files.prepare_unknown_reads()
+
+    def _look_up(self, call: _PlannedCall) -> bool:
+        job = self._job
+        call.entry, call.loader = identity.locate(job, self._session, call.fingerprint, call.traits), None
+        if (value_key := call.entry.value_key) in job.contents.values:
+            call.loader = job.hits.loaders(self._session, [value_key], True).get(value_key)
+        if call.loader is not None and call.entry.effects is not None:
+            job.effects.planned.add(call.entry.effects)
+        return call.loader is not None
+
+    def _submit(self, call: _PlannedCall, options: bytes) -> Task:
+        job, session, entry, traits = self._job, self._session, call.entry, call.traits
+        if call.obstacle:
+            is_writer = rules.is_writer_obstacle(call.obstacle)
+            request = identity.encode_save_request(job, entry.receipt, _NEVER, save_requests.NO_FILES, is_writer)
+            task = session.submit(call.key, self._function.call(call.arguments), options, save_request=request)
+            task.fingerprint = call.lineage, Facts(obstacle=call.obstacle)
+            job.summary.count({call.obstacle: 1}, tasks=1)
             return task
-        record_key = entry.value_key
-        saved = job.contents.values.get(record_key)
-        if saved is not None and (loader := job.hits.loaders(session, [record_key], True).get(record_key)):
-            job.redo([entry.effects] if entry.effects else ())
-            call = call_format.pickle_call(call_format.pickle_function(loader.function), loader.args, loader.kwargs)
-            task = session.submit(key, call, options)
+        value_key, draw = entry.value_key, job.run
+        if (loader := call.loader) is not None:
+            if (saved := job.contents.values.get(value_key)) is not None:
+                draw = saved.run
+            load = call_format.pickle_call(call_format.pickle_function(loader.function), loader.args, loader.kwargs)
+            task = session.submit(call.key, load, options)
             job.summary.count(tasks=1, resumed=1)
         else:
-            saved, priority = None, Priority.ALWAYS if traits.outputs else self._priority
+            priority = Priority.ALWAYS if traits.outputs else self._priority
             files = KnownFiles(traits.paths, {entry.key: traits.outputs} if traits.outputs else {})
             request = identity.encode_save_request(job, entry.receipt, priority, files, bool(traits.outputs))
-            task = session.submit(key, self._function.call(arguments), options, save_request=request)
-            job.summary.count(tasks=1)
+            task = session.submit(call.key, self._function.call(call.arguments), options, save_request=request)
+            reason = job.contents.volatile.get(entry.key)
+            job.summary.count({reason: 1} if reason else None, tasks=1)
         # Only the dependents of the same draw may be resumed.
-        task.fingerprint = record_key if self._is_pure else in_epoch(record_key, saved.run if saved else job.run)
+        task.fingerprint = fingerprint = value_key if self._is_pure else in_epoch(value_key, draw)
+        if job.is_resuming:
+            job.lineages.add_future(fingerprint, call.lineage)
         if not self._has_sample:
-            self._compare_sample(local, is_hit=saved is not None)
+            self._compare_sample(call.local, is_hit=loader is not None)
         return task
 
     def _is_for_one_worker(self, options: bytes) -> bool:
@@ -136,14 +202,16 @@ class ResumableCalls:
         decoded = json.loads(options)
         return len(decoded.get("workers", ())) == 1 and not decoded.get("allow_other_workers")
 
-    def _encode(self, args: Sequence[Any], arguments: PickledCall) -> tuple[bytes, Traits]:
+    def _encode(
+        self, args: Sequence[Any], arguments: PickledCall, hasher: Hasher | None = None
+    ) -> tuple[bytes, Traits]:
         """What identifies the arguments. If possible that is their pickle, from which a worker can derive the key."""
         (pieces, inputs), common = arguments, self._common
         is_plain = not inputs and len(pieces) == 1 and len(pieces[0]) <= _PLAIN_BYTES_MAX
         is_ordinary = not (common.has_rule or common.facts.paths or common.facts.obstacle)
         if is_plain and is_ordinary and common.has_numeric_keywords and NUMBERS.issuperset(map(type, args)):
             return bytes(pieces[0]), NO_TRAITS
-        hasher, traits = self._get_hasher(), Traits()
+        hasher, traits = hasher or self._get_hasher(), Traits()
         if common.has_rule:
             futures = [it for it in args if hasattr(type(it), "_task")]
             values = [rules.COMPUTED if hasattr(type(it), "_task") else it for it in args]
@@ -192,7 +260,10 @@ class ResumableCalls:
             job.summary.count(tasks=len(tasks))
             return tasks
         calls = zip(keys, pickles, strict=True)
-        return [self.submit(key, args_of[pickled], ([pickled], []), options) for key, pickled in calls]
+        planned = [self._plan(key, args_of[pickled], ([pickled], []), options) for key, pickled in calls]
+        if job.is_resuming:
+            self._resume(planned)
+        return [self._submit(call, options) for call in planned]
 
     def _are_plain(self, calls: Iterable[Sequence[Any]], pickles: Sequence[bytes]) -> bool:
         """True if the pickles identify the arguments, and these name no file."""

@@ -17,6 +17,7 @@ from starling._core.background_warnings import show_warning
 from starling._core.session import Session
 from starling._protocol import call_format
 from starling._protocol.failure_kinds import FailureKind, classify
+from starling._resume.effects.job_effects import databases_of
 from starling._resume.fingerprints.identity import JournalEntry
 from starling._resume.fingerprints.rules import Call
 from starling._resume.journal import loading
@@ -44,10 +45,6 @@ class Hits:
 
     def __init__(self, job: JournalRun) -> None:
         self._job, self._contents = job, job.contents
-        self.submitted: set[Execution] = set()
-        """The executions with changes whose tasks this run has submitted again."""
-        self.has_other_tasks = False
-        """True if a task differs from that of the previous run, as it also does if the script omits finished ones."""
         self._samples: dict[str, int] = {}
         self._verified: set[bytes] = set()
         self._has_verified_all = False
@@ -63,18 +60,19 @@ class Hits:
         A task without a record gets a new epoch, so a lost record can only cause a miss.
         """
         job = self._job
+        if key in self._contents.volatile:
+            return JournalEntry(key, job.run)
         if (history := self._contents.histories.get(key)) is None:
             return JournalEntry(
                 key, 1 if self._contents.has_unobserved_runs and not (outputs or names_files) else job.run
             )
-        candidates = [it for it in history.executions if it.changes or it.outputs]
-        self.submitted.update(candidates)
+        candidates = [each for each in history.executions if each.outputs or job.effects.of(each) or databases_of(each)]
         for execution in history.executions:
-            changed = self._find_changed(session, execution.inputs.items()) if execution.inputs else None
+            changed = self._find_changed(session, execution.inputs.items(), execution) if execution.inputs else None
             if changed is not None or (changed := self._find_changed_state(session, execution.state)) is not None:
                 self._note_changed_input(changed)
                 return JournalEntry(key, job.run)
-        if outputs and (changed := _find_changed_output(history.executions[-1], key, outputs)):
+        if outputs and (changed := _find_changed_output(history.executions[-1], key, outputs, job.files.set_aside)):
             job.summary.changed_outputs.add(changed)
             return JournalEntry(key, job.run)
         lost = None
@@ -90,16 +88,16 @@ class Hits:
 
     def _note_changed_input(self, key: str) -> None:
         kind, name = stamps.split(key)
-        if key != _LOST_RECORD and name not in self._job.effects.appended and name not in self._job.effects.written:
+        if key != _LOST_RECORD and name not in self._job.effects.files:
             noun = {stamps.VARIABLE: "the variable ", stamps.MODULE: "the module "}.get(kind, "")
             self._job.summary.changed_inputs.add(noun + name)
 
     def _find_changed(
-        self, session: Session | None, inputs: Iterable[tuple[str, str]], is_kept: bool = False
+        self, session: Session | None, inputs: Iterable[tuple[str, str]], reader: Execution | None = None
     ) -> str | None:
         for key, stamp in inputs:
             if key.startswith(stamps.PATH_KINDS):
-                holds = self._job.effects.holds(key, stamp, accepts_aside=is_kept)
+                holds = self._job.effects.holds(key, stamp, reader)
             elif key.startswith(stamps.VARIABLE):
                 holds = session is None or self._job.options.resume_anyway or (key, stamp) in self._ask_workers(session)
             else:
@@ -115,24 +113,13 @@ class Hits:
             state = states[state].parent
         changed = known.get(state, _LOST_RECORD)
         for state in reversed(chain):
-            changed = self._find_changed(session, states[state].inputs, is_kept=True) if changed is None else changed
+            changed = self._find_changed(session, states[state].inputs) if changed is None else changed
             known[state] = changed
         return changed
 
-    def find_created_files(self, session: Session) -> set[str]:
-        """The files that a task has created by appending, and will create again. In a graph, that task need not be
-        judged before the others that test for the file, as they do to write one header."""
-        effects, found = self._job.effects, set()
-        for path, file in () if self._job.has_changes() else effects.appended.items():
-            creator = self._contents.executions.get(file.creator or NO_KEY)
-            if creator is not None and creator.is_reusable and creator not in effects.claimed:
-                found.update([path] * (self._find_changed(session, creator.inputs.items()) is None))
-        return found
-
     def has_changed_input(self, session: Session | None = None) -> bool:
         """True if a file that the job has not written has changed, or with a session, a variable."""
-        effects = self._job.effects
-        own = {*effects.written, *effects.appended}
+        own = set(self._job.effects.files)
         own.update(list(map(os.path.dirname, own)))
         inputs = (it for it in self._contents.inputs() if stamps.split(it[0])[1] not in own)
         return self._find_changed(session, inputs) is not None
@@ -171,7 +158,6 @@ class Hits:
 
     def report_difference(self, label: str) -> None:
         """Names the first task that is not the same as in the previous run."""
-        self.has_other_tasks = True
         if not any(reason.startswith("the first task") for reason in self._job.summary.reasons):
             causes = "its code or arguments have changed, or contain the time or an unseeded random number"
             self._job.summary.count({f"the first task that differs from the previous run is `{label}`: {causes}": 0})
@@ -254,10 +240,12 @@ class Hits:
         return True
 
 
-def _find_changed_output(execution: Execution, key: bytes, outputs: Sequence[Outputs]) -> str | None:
+def _find_changed_output(
+    execution: Execution, key: bytes, outputs: Sequence[Outputs], set_aside: Mapping[str, object]
+) -> str | None:
     for each, saved in itertools.zip_longest(outputs, execution.writes.get(key.hex(), ())[: len(outputs)]):
         with contextlib.suppress(Exception):
-            if each.is_intact(saved):
+            if each.is_intact(saved, set_aside):
                 continue
         return each.name
     return None

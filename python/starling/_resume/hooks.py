@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
@@ -35,6 +36,8 @@ class _Launcher:
     """The job of `python -m starling --resume`, which all clients of the program share."""
     open_job: Callable[[], JournalRun | None] = lambda: None
     """Sets that job, if the launcher leaves this to the first client."""
+    imported_at: float = dataclasses.field(default_factory=time.time)
+    """About when the program has started."""
 
 
 launcher: Final = _Launcher()

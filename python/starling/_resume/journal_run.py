@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import contextlib
 import errno
+import io
 import math
 import os
 import threading
@@ -15,21 +16,24 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from starling._core.sizes import parse_bytes
 from starling._protocol.error_format import CONTROL_ESCAPES
 from starling._resume import target_notes
+from starling._resume.effects import recovery
+from starling._resume.effects.copies import Copies
+from starling._resume.effects.job_effects import JobEffects
+from starling._resume.effects.policy import EffectPolicy
 from starling._resume.fingerprints.hashing import Facts, Hasher
+from starling._resume.fingerprints.lineage import Lineages
 from starling._resume.hits import Hits, OldWorkers
 from starling._resume.journal import contents, records
 from starling._resume.journal.contents import Contents
-from starling._resume.journal.executions import Change, Execution
-from starling._resume.journal.folder import Folder, open_folder
+from starling._resume.journal.folder import Folder, LocalFolder, open_folder
 from starling._resume.journal.records import Kind, digest
+from starling._resume.journal.relocation import hash_location
 from starling._resume.journal.writer import OUTAGE, SYNC_SECONDS, Destination, Writer
 from starling._resume.lease import Lease
 from starling._resume.manifest import Manifest, Program
 from starling._resume.observing import hooks, observer, stamps
-from starling._resume.observing.script import ScriptMemory
-from starling._resume.summary import Summary, announce, counted, warn
-from starling._resume.undo.effects import Effects
-from starling._resume.undo.policy import UndoPolicy
+from starling._resume.observing.script import ScriptFiles
+from starling._resume.summary import NAMES_MAX, Summary, announce, counted, enumerate_files, warn
 from starling.errors import ResumeError
 
 if TYPE_CHECKING:
@@ -38,7 +42,6 @@ if TYPE_CHECKING:
 _DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _SUMMARY_INTERVAL_SECONDS: Final = 60.0
 _DIFFERENCES_MAX: Final = 10
-_REPAIR: Final = "repair that, or use --start-over (start_over=True)"
 
 
 class Options(NamedTuple):
@@ -80,8 +83,13 @@ class JournalRun:
         self.is_edited = False
         """True if the program's text or arguments differ from those of an earlier run."""
         self.has_lost_notes = self._has_reported_outage = self._has_manifest = False
-        self._program = options.program or Program.of_this_process()
+        self.program = options.program or Program.of_this_process()
         self.is_open, self.is_saving, self.has_client = True, True, False
+        self.started = time.time()
+        self.copies = Copies(self.root)
+        self.lineages = Lineages(self)
+        self.unused_outputs: set[str] = set()
+        """The files of earlier runs that no task has asked for. It is filled when the job finishes."""
         self.old_workers = OldWorkers()
         self._is_finished = False
         self._stopping, self._closed = threading.Lock(), threading.Event()
@@ -126,12 +134,12 @@ class JournalRun:
         self._destination = Destination(self.folder.location, self.run, limit)
         self.destination = self._destination.encode()
         self.writer = Writer(self._destination, self._handle_failure)
-        self.effects = Effects(self.folder, self.contents, self._log_change)
-        self.hits, self.undo = Hits(self), UndoPolicy(self)
-        is_other_program = self._check_program()
+        self._record_dead_run()
+        self._check_program()
         self._check_directory()
+        recovery.put_back_files(self.folder, self.contents, self.copies)
         inputs = self.contents.inputs()
-        self._check(self._manifest.compare() + self._manifest.compare_observed(inputs, self._program.script))
+        self._check(self._manifest.compare() + self._manifest.compare_observed(inputs, self.program.script))
         if self.is_resuming:
             self._announce_resuming(key[2:] for key, _ in inputs if key.startswith(stamps.UNSEEN))
         try:
@@ -141,46 +149,62 @@ class JournalRun:
         except OSError as error:
             self.stop_saving(error.strerror or str(error))
         self._save_manifest()
-        try:
-            self.undo.begin(is_other_program)
-        except OSError as error:
-            self.effects.put_back()
-            raise ResumeError(f"what an earlier run has written cannot be undone ({error}): {_REPAIR}") from error
-        self.script = ScriptMemory(self.undo.note_script_memory, lambda: self.summary.tasks > 0)
+        self._begin_effects()
         if not self.options.is_from_start:
             # This matters if the workers are threads.
             hooks.note_earlier_imports()
         hooks.install()
         observer.scripts.append(self.script)
 
-    def _check_program(self) -> bool:
-        """True if the journal is that of another program, and the user wants to use it anyway."""
+    def _record_dead_run(self) -> None:
+        """Its lease is gone now. The record belongs to that run, since this one may stop before it has a manifest."""
+        heartbeat, run = self._lease.dead_run, self.contents.last_run
+        if heartbeat is None or (info := self.contents.runs.get(run)) is None or info.has_all_records:
+            return
+        info.ended = max(info.ended, heartbeat.time)
+        info.has_all_records = heartbeat.is_of_this_machine and isinstance(self.folder, LocalFolder)
+        writer = Writer(Destination(self.folder.location, run, None), lambda reason: None)
+        writer.append(Kind.END_OF_RUN, records.NO_KEY, records.encode_json([info.ended, info.has_all_records]))
+        writer.end_segment()
+
+    def _begin_effects(self) -> None:
+        note = f"the user has accepted the version {self.program.version}"
+        if self.options.resume_anyway and self.is_resuming:
+            self.write_note(note, b"")
+        self.has_accepted_version = self.read_note(note) is not None
+        """True if this or an earlier run of the same program was told to resume anyway."""
+        self.script = ScriptFiles(self)
+        self.effects = JobEffects(self)
+        self.hits, self.policy = Hits(self), EffectPolicy(self)
+        recovery.put_back_rows(self)
+        self.policy.begin()
+
+    def _check_program(self) -> None:
         if (manifest := self.contents.manifest) is None:
-            return False
-        self.is_edited = manifest.get("is_edited") or manifest.get("version") not in (None, self._program.version)
-        if (other := self._program.find_other(manifest)) is not None and not self.options.resume_anyway:
+            return
+        self.is_edited = manifest.get("is_edited") or manifest.get("version") not in (None, self.program.version)
+        if (other := self.program.find_other(manifest)) is not None and not self.options.resume_anyway:
             raise ResumeError(
                 f"the journal {self.root.location} belongs to an unfinished job of {other.translate(CONTROL_ESCAPES)}, "
-                f"and not of {self._program.name}: give another folder, or use --resume-anyway (resume_anyway=True) if "
+                f"and not of {self.program.name}: give another folder, or use --resume-anyway (resume_anyway=True) if "
                 "the program was renamed, or --start-over (start_over=True) to discard that job"
             )
-        return other is not None
-
-    def _location_hash(self) -> str:
-        """A URL may have credentials."""
-        return digest(os.fsencode(self.root.location)).hex()
 
     def _check_directory(self) -> None:
         """A job can move with its folder. If that has stayed, it is unknown which paths of the tasks are relative."""
         manifest, here = self.contents.manifest or {}, os.path.join(os.getcwd(), "")
         before = manifest.get("directory", here)
-        has_stayed = os.path.isdir(before) and manifest.get("journal") == self._location_hash()
+        has_stayed = os.path.isdir(before) and manifest.get("journal") == hash_location(self.root.location)
         is_elsewhere = has_stayed and not os.path.samefile(before, here) and not self.options.resume_anyway
-        if is_elsewhere and any(change.path.startswith(here) for _, _, change in self.contents.changes):
+        if is_elsewhere and any(map(self._is_relocated, self.contents.file_records)):
             raise ResumeError(
                 f"the job of the journal {self.root.location} has written files in the working directory "
                 f"{before.translate(CONTROL_ESCAPES)}: run the program there, or use --start-over (start_over=True)"
             )
+
+    def _is_relocated(self, record: contents.FileRecord) -> bool:
+        path = record.entry.path
+        return self.contents.runs[record.run].relocation.earlier_path(path) != path
 
     def _announce_resuming(self, observed: Iterable[str]) -> None:
         saved = counted(len(self.contents.values), "saved result")
@@ -199,8 +223,8 @@ class JournalRun:
             # This checks who can write to it.
             folder.create()
             if self.options.start_over:
-                target_notes.prepare_discarding(folder)
-            saved = Contents() if self.options.start_over or found else contents.read_job(folder)
+                target_notes.prepare_discarding(folder, self.program.script, self.copies)
+            saved = Contents() if self.options.start_over or found else contents.read_job(folder, self.program.script)
             self.has_lost_notes |= bool(saved.damaged_files)
             if saved.manifest is not None:
                 found = folder, saved
@@ -218,8 +242,6 @@ class JournalRun:
             with self.lock:
                 self._check(self._manifest.add_imported_modules())
                 self._save_manifest()
-        if not self.undo.has_checked_files:
-            self.undo.check_files()
 
     def note_run(self) -> None:
         """Called when the program runs a function on the workers."""
@@ -262,9 +284,16 @@ class JournalRun:
         if self._manifest.is_saved:
             return
         self._manifest.is_saved, name = True, f"{self.run}.manifest"
-        program = {"program": self._program.name, "version": self._program.version, "is_edited": self.is_edited}
+        program = {
+            "program": self.program.name,
+            "version": self.program.version,
+            "text": self.program.text,
+            "script": self.program.script,
+            "is_edited": self.is_edited,
+            "started": self.started,
+        }
         body = records.encode_json(
-            {**self._manifest.entries, **program, "journal": self._location_hash(), "time": time.time()}
+            {**self._manifest.entries, **program, "journal": hash_location(self.root.location), "time": time.time()}
         )
         record = records.encode(records.checksum_seed(name), Kind.MANIFEST, records.NO_KEY, body)
         try:
@@ -283,32 +312,41 @@ class JournalRun:
         """The latest note of this name, from an earlier run or from this one."""
         return self.contents.notes.get(digest(name.encode(errors="surrogatepass")))
 
-    def write_note(self, name: str, value: bytes) -> bool:
-        """Stores a few bytes durably. False if that has failed."""
+    def write_note(self, name: str, value: bytes, is_durable: bool = True) -> bool:
+        """Stores a few bytes. False if that has failed."""
         key = digest(name.encode(errors="surrogatepass"))
         self.contents.notes[key] = value
         self.append(Kind.NOTE, key, value)
-        return self.writer.sync() and self.is_saving
+        self.writer.flush()
+        return (not is_durable or self.writer.sync()) and self.is_saving
 
     def append(self, kind: Kind, key: bytes, body: bytes) -> None:
         """Adds a record whose loss costs only time."""
         if self.is_saving:
             self.writer.append(kind, key, body)
 
-    def _log_change(self, execution: bytes, change: Change) -> None:
-        self.append(Kind.CHANGE, execution, change.encode())
-        self.writer.flush()
-
-    def redo(self, executions: Iterable[Execution]) -> None:
-        """Gives the files the effects of tasks that are skipped."""
-        try:
-            with self.lock:
-                for execution in executions:
-                    self.effects.claim(execution)
-        except OSError as error:
-            raise ResumeError(f"what a finished task has written cannot be restored ({error}): {_REPAIR}") from error
+    def await_records(self) -> None:
+        """Waits until the journal has the records of what tasks have done so far."""
+        if not isinstance(self.folder, LocalFolder):
+            time.sleep(SYNC_SECONDS + 1)
 
     # What the run reports.
+
+    @property
+    def has_started_tasks(self) -> bool:
+        return self.summary.tasks > self.summary.resumed
+
+    def _list_unused_outputs(self) -> None:
+        if not self.unused_outputs:
+            return
+        text = f"only an earlier run has written {enumerate_files(self.unused_outputs)}: remove what is outdated"
+        if len(self.unused_outputs) > NAMES_MAX:
+            with contextlib.suppress(OSError):
+                self.copies.folder.create()
+                lines = "".join(f"{path}\n" for path in sorted(self.unused_outputs))
+                self.copies.folder.upload("unused-outputs.txt", io.BytesIO(os.fsencode(lines)))
+                text += f". The list is in {self.copies.folder.location}/unused-outputs.txt"
+        warn(text)
 
     def has_changes(self) -> bool:
         """True if the program or its inputs are known to differ from those of an earlier run."""
@@ -343,6 +381,7 @@ class JournalRun:
             if self._closed.wait(SYNC_SECONDS):
                 return
             self.writer.sync()
+            self.script.warn_of_appends()
             if time.monotonic() >= self._manifest.retry_at:
                 with self.lock:
                     self._manifest.is_saved, self._manifest.retry_at = False, math.inf
@@ -366,7 +405,6 @@ class JournalRun:
     def close(self) -> None:
         """Ends the run, and keeps the journal."""
         if self._end_run():
-            self.undo.put_back()
             self._lease.release()
 
     def _end_run(self) -> bool:
@@ -376,25 +414,31 @@ class JournalRun:
         self._closed.set()
         atexit.unregister(self.close)
         observer.scripts.remove(self.script)
+        if self.has_client:
+            self.files.close()
+        has_all_records = isinstance(self.folder, LocalFolder)
+        self.append(Kind.END_OF_RUN, records.NO_KEY, records.encode_json([time.time(), has_all_records]))
         self.writer.end_segment()
         self.is_saving = False
+        self.copies.report(is_last=True)
+        self.script.warn_of_appends()
         self.summary.announce_new_lines(is_partial=False)
         return True
 
     def finish(self) -> None:
-        """Ends the run, and deletes the job's files. Raises `ResumeError` if its outputs are not those of an unbroken
-        run, and then keeps them."""
+        """Ends the run, and deletes the job's files. Raises `ResumeError` if the script has taken a half-done data
+        set for a finished one, and then keeps them."""
         if self._is_finished or not self.belongs_to_process():
             return
-        self.undo.check_finish()
         if self.has_client:
             self.files.finish()
+        self.policy.finish()
+        self._list_unused_outputs()
         self._is_finished = True
         with self._explaining_errors():
             lease = self._lease if self._end_run() else self._acquire()
             try:
                 if not lease.is_taken_over():
-                    self.undo.finish()
                     contents.remove_job(self.folder)
             finally:
                 lease.release()

@@ -144,6 +144,8 @@ class Program(NamedTuple):
     script: str | None
     version: str
     """A hash of the text and of the arguments."""
+    text: str
+    """A hash of the text alone."""
 
     @classmethod
     def of_command(cls, arguments: Sequence[str]) -> Program:
@@ -164,7 +166,8 @@ class Program(NamedTuple):
     @classmethod
     def _create(cls, name: str, script: str | None, arguments: Sequence[str]) -> Program:
         text = stamps.read_bytes(script) if script else None
-        return cls(name, script and os.path.abspath(script), digest(repr((text, list(arguments))).encode()).hex())
+        version = digest(repr((text, list(arguments))).encode()).hex()
+        return cls(name, script and os.path.abspath(script), version, digest(text).hex() if text else version)
 
     def find_other(self, manifest: Mapping[str, Any]) -> str | None:
         """The name of the manifest's program, unless it is this one."""

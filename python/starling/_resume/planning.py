@@ -20,6 +20,7 @@ from starling._graph.lookup import look_up_futures
 from starling._graph.target import Target
 from starling._resume.fingerprints import identity, rules
 from starling._resume.fingerprints.describing import NOT_A_TASK, Describer
+from starling._resume.fingerprints.hashing import Facts
 from starling._resume.fingerprints.identity import NO_TRAITS, JournalEntry, Traits
 from starling._resume.journal import records
 from starling._resume.journal.records import RECEIPT, Kind, digest, in_epoch
@@ -67,14 +68,17 @@ class ResumePlan(OutputSaver):
         self._priorities: dict[Key, int] = {}
         self._impure: set[Key] = set()
         self._redrawn: set[Key] = set()
+        self._lineages: dict[Key, bytes] = {}
+        """In a first run, only for the tasks that always run. Those of the others are their fingerprints."""
+        self._running: set[Key] = set()
         self._apply_annotations()
         with job.lock:
             try:
-                job.effects.expected = job.hits.find_created_files(self._session)
                 self._assign(self._tasks, {})
+                self._assign_lineages()
+                self._resume(describer)
             finally:
-                job.effects.planned, job.effects.expected = {}, set()
-        self._resume(describer)
+                job.effects.planned.clear()
         self._choose_priorities()
         self._writers = {
             key
@@ -165,17 +169,19 @@ class ResumePlan(OutputSaver):
 
     def _assign_with_history(self, key: Key, fingerprint: bytes, traits: Traits) -> None:
         job, contents = self._job, self._job.contents
-        entry = self._entries[key] = identity.locate(job, self._session, fingerprint, traits)
+        entry = self._entries.get(key)
+        # A task that runs only since its result was not saved keeps its epoch, although its effects are taken back.
+        if (
+            entry is None
+            or key not in self._running
+            or entry.key != identity.add_input_stamps(job, fingerprint, traits)
+        ):
+            entry = self._entries[key] = identity.locate(job, self._session, fingerprint, traits)
         record_key = entry.value_key
         if traits.paths or traits.outputs:
             self._files[key] = traits
-        if entry.effects is not None and not self._redrawn:
-            job.effects.planned.update(entry.effects.outputs)
-        if entry.key in contents.volatile:
-            self._obstacles[key] = contents.volatile[entry.key]
-            self._fingerprints.pop(key, None)
-            self._keys.pop(key, None)
-            return
+        if entry.effects is not None:
+            job.effects.planned.add(entry.effects)
         draw = 1
         if traits.is_impure:
             draw = job.run if key in self._redrawn else contents.draws.get(record_key, 1)
@@ -184,6 +190,33 @@ class ResumePlan(OutputSaver):
             elif saved is not None:
                 del contents.values[record_key]
         self._keys[key], self._fingerprints[key] = record_key, in_epoch(record_key, draw)
+
+    def _assign_lineages(self) -> None:
+        job, lineages = self._job, self._lineages
+        if not (job.is_resuming or self._obstacles):
+            return
+        for key, (local, inputs, traits) in self._tasks.items():
+            if not job.is_resuming and key not in self._obstacles:
+                continue
+            parts = [lineages.get(name) or self._fingerprints.get(name, b"") for name in inputs]
+            if local is None:
+                lineages[key] = parts[0]
+            elif inputs is NOT_A_TASK:
+                lineages[key] = job.lineages.of_futures.get(local, local)
+            else:
+                lineage = digest(b"".join([local, self._session.code.reloads, *parts]))
+                lineages[key] = self._complete_lineage(key, lineage, traits or NO_TRAITS)
+
+    def _complete_lineage(self, key: Key, lineage: bytes, traits: Traits) -> bytes:
+        job = self._job
+        if key not in self._obstacles:
+            if key in self._suffixes:
+                lineage = digest(lineage + self._suffixes[key])
+            return job.lineages.add_first_stamps(lineage, traits.input_stamps)
+        lineage += identity.ALWAYS_RUNS
+        occurrence = job.occurrences[hash(lineage)] = job.occurrences.get(hash(lineage), -1) + 1
+        self._entries[key] = JournalEntry(digest(lineage + b" %d" % occurrence), job.run)
+        return self._entries[key].key
 
     # Hits.
 
@@ -194,15 +227,21 @@ class ResumePlan(OutputSaver):
         ]
         task_count, reasons = len(running), collections.Counter[str]()
         if job.is_resuming:
-            needed, lost_hits = self._load_hits()
+            needed, lost_hits = self._load_hits(set(describer.user_functions.values()))
             running = [key for key in running if key in needed]
             reasons.update({_REDRAWN: lost_hits} if lost_hits else {})
-            job.hits.has_other_tasks |= lost_hits > 0
-            self._redo_effects(needed)
+            self._claim_effects(needed)
+            job.lineages.record({self._entries[key].key: self._lineages[key] for key in running})
+            if volatile := job.contents.volatile:
+                reasons.update(
+                    filter(None, (volatile.get(self._entries[key].key) for key in running if key in self._keys))
+                )
         self._without_request = {key: self._tasks[key][1] for key in (needed if job.is_resuming else self._tasks)}
         writes = {key: it.outputs for key, (_, _, it) in self._tasks.items() if it is not None and it.outputs}
         pending = [output for key in (running if writes else ()) for output in writes.pop(key, ())]
         job.files.prepare_writes(pending, list(itertools.chain.from_iterable(writes.values())))
+        if running and not (pending or writes):
+            job.files.prepare_unknown_reads()
         reasons.update(obstacles[key] for key in (running if obstacles else ()) if key in obstacles)
         differing = set(filter(self._differs, describer.samples))
         keys = (key for key in (running if differing else ()) if key in differing)
@@ -213,11 +252,11 @@ class ResumePlan(OutputSaver):
         job.summary.count(reasons, tasks=task_count, resumed=task_count - len(running))
         job.writer.flush()
 
-    def _redo_effects(self, running: set[Key]) -> None:
-        effects = {key: it.effects for key, it in self._entries.items() if it.effects is not None}
-        repeated = {it for key, it in effects.items() if key in running}
-        skipped = set(effects.values()) - repeated
-        self._job.redo(sorted(skipped, key=lambda it: it.changes[0].time if it.changes else 0))
+    def _claim_effects(self, running: set[Key]) -> None:
+        effects = self._job.effects
+        for key, entry in self._entries.items():
+            if entry.effects is not None and key not in running and entry.effects not in effects.repeated:
+                effects.claim(entry.effects)
 
     def _differs(self, key: Key) -> bool:
         """True if the task's function or arguments are not those of its counterpart in the previous run."""
@@ -225,18 +264,33 @@ class ResumePlan(OutputSaver):
             return False
         return self._job.hits.compare_sample(key_split(layer_of(key)), digest(local))
 
-    def _load_hits(self) -> tuple[set[Key], int]:
-        """Puts loading tasks into the graph. Returns the keys that must run, and how many of these had been saved."""
+    def _search(self) -> tuple[_Search, dict[bytes, rules.Call]]:
+        """Also returns the calls that load the saved results."""
         job, keys = self._job, self._keys
-        hits = {key for key, record_key in keys.items() if record_key in job.contents.values}
+        hits = {key for key, record_key in keys.items() if record_key in job.contents.values} - self._running
         search = _Search(self._tasks, hits, self._impure)
-        pending = list(self._graph.wanted)
+        pending, loaders = list(self._graph.wanted), {}
         while pending:
             search.require(pending)
             loaders = job.hits.loaders(self._session, [keys[key] for key in search.loaded])
             pending = [key for key in search.loaded if keys[key] not in loaders]
             hits.difference_update(pending)
             search.loaded.difference_update(pending)
+        return search, loaders
+
+    def _load_hits(self, functions: set[str]) -> tuple[set[Key], int]:
+        """Puts loading tasks into the graph. Returns the keys that must run, and how many of these had been saved."""
+        job, keys = self._job, self._keys
+        lost_hits = 0
+        while True:
+            search, loaders = self._search()
+            self._running = search.running
+            lost_hits += search.lost_hits
+            lineages = (self._lineages[key] for key in search.running if key in self._entries)
+            if not job.policy.prepare(self._session, lineages, functions):
+                break
+            job.effects.planned.clear()
+            self._assign(self._tasks, None)
         nodes = {}
         for key in search.loaded:
             function, args, kwargs = loaders[keys.pop(key)]
@@ -247,7 +301,7 @@ class ResumePlan(OutputSaver):
         self._assign([key for key in self._tasks if key in search.stale or key in self._redrawn], None)
         if draws := b"".join(keys[key] for key in self._redrawn if key in keys):
             job.append(Kind.DRAWS, records.NO_KEY, draws)
-        return search.running, search.lost_hits
+        return search.running, lost_hits
 
     # Save requests.
 
@@ -318,7 +372,7 @@ class ResumePlan(OutputSaver):
             [
                 entries[it].receipt if it in entries else RECEIPT.pack(record_keys[it], 1)
                 for it in keys
-                if it in record_keys
+                if it in record_keys or (it in entries and it in self._obstacles)
             ]
         )
 
@@ -336,10 +390,13 @@ class ResumePlan(OutputSaver):
         """Gives the futures their fingerprints, for the tasks that will depend on them."""
         self._job.writer.flush()
         for key, future in futures.items():
-            if not hasattr(future._task, "fingerprint") and (
-                found := self._fingerprints.get(key) or self._obstacles.get(key)
-            ):
-                future._task.fingerprint = found
+            if hasattr(future._task, "fingerprint"):
+                continue
+            if fingerprint := self._fingerprints.get(key):
+                future._task.fingerprint = fingerprint
+                self._job.lineages.add_future(fingerprint, self._lineages.get(key, fingerprint))
+            elif key in self._obstacles:
+                future._task.fingerprint = self._lineages.get(key, b""), Facts(obstacle=self._obstacles[key])
 
 
 class _Search:

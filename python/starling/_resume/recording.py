@@ -61,9 +61,14 @@ class Recording:
             if flags & save_requests.IS_KNOWN_WRITER:
                 # Where a writer that always runs has its files is not known.
                 folders = [it.folder_url for outputs in self._files.outputs.values() for it in outputs] or ["/"]
-            self._accesses = Accesses(self._stream.log_change, bool(flags & save_requests.MAY_KEEP_STATE), folders)
+            may_keep_state = bool(flags & save_requests.MAY_KEEP_STATE)
+            self._accesses = Accesses(self._stream.log, self._request.receipts, may_keep_state, folders)
             self._accesses.guards = self._files.guards
         return self._accesses
+
+    def stamp_open_files(self) -> None:
+        if self._accesses is not None:
+            self._accesses.stamp_open_files()
 
     def finish(self, pieces: Sequence[Buffer]) -> None:
         """Called if the task has succeeded. `pieces` is empty if the result has parts, which are never saved."""
@@ -84,7 +89,9 @@ class Recording:
             receipts = self._write_execution(self._accesses, receipts, seconds >= _SYNC_AFTER_SECONDS)
         if receipts and pieces and request.priority != _NEVER:
             if self._accesses is not None and self._accesses.has_changes:
-                request = request._replace(priority=max(request.priority, Priority.SHARED_DRAW))
+                # Without its result, a task runs again, for which its updates would have to be taken back.
+                priority = Priority.ALWAYS if self._accesses.has_updates else Priority.SHARED_DRAW
+                request = request._replace(priority=max(request.priority, priority))
                 seconds = max(seconds, _FLUSH_AFTER_SECONDS)
             saving.saver.offer(request, self._call, pieces, seconds)
         if (
@@ -101,6 +108,7 @@ class Recording:
     def close(self) -> None:
         """Records what a task has touched before it failed."""
         if observer.running.pop(self._thread, None) is not None and self._accesses is not None:
+            self._stream.writer.append(Kind.FAILURE, self._accesses.id, b"[]")
             self._write_execution(self._accesses, b"", False)
             self._stream.writer.flush()
 

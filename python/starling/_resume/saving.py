@@ -22,7 +22,7 @@ from starling._core import task_context, thread_context
 from starling._protocol import bundle_format, event_format, task_keys
 from starling._protocol.wire import Buffer, Received
 from starling._resume.journal import records
-from starling._resume.journal.executions import Change, State
+from starling._resume.journal.executions import State
 from starling._resume.journal.records import Kind, ValueInfo
 from starling._resume.journal.save_requests import Priority, SaveRequest
 from starling._resume.journal.writer import SYNC_SECONDS, Destination, Writer
@@ -76,8 +76,9 @@ class _Stream:
                 self.writer.append(Kind.STATE, self._state, state.encode())
             return self._state
 
-    def log_change(self, execution: bytes, change: Change) -> None:
-        self.writer.append(Kind.CHANGE, execution, change.encode())
+    def log(self, kind: Kind, execution: bytes, body: bytes) -> None:
+        """For a record that must survive the process."""
+        self.writer.append(kind, execution, body)
         self.writer.flush()
 
 
@@ -154,6 +155,10 @@ class Saver:
             self._save_backlog(_BACKLOG_PER_TICK)
             now, writers = time.monotonic(), self._writers()
             last_use, self._was_used = now if self._was_used else last_use, False
+            if now - last_sync >= SYNC_SECONDS:
+                for task in list(observer.running.values()):
+                    self._was_used = True
+                    task.stamp_open_files()
             for writer in writers:
                 (writer.sync if now - last_sync >= SYNC_SECONDS else writer.flush)()
             last_sync = now if now - last_sync >= SYNC_SECONDS else last_sync

@@ -16,7 +16,7 @@ from starling.errors import ResumeError
 START_OVER: Final = "then run with --start-over (start_over=True)"
 FINISH_ANYWAY: Final = "or use --resume-anyway (resume_anyway=True) to finish the job as it is"
 _REASONS_MAX: Final = 20
-_NAMES_MAX: Final = 4
+NAMES_MAX: Final = 4
 
 
 @dataclasses.dataclass
@@ -89,14 +89,28 @@ def enumerate_files(files: Collection[str]) -> str:
     """Paths below the working directory are relative."""
     here = os.path.join(os.getcwd(), "")
     names = sorted((name.removeprefix(here) for name in files), key=lambda name: (len(name), name))
-    more = len(names) - _NAMES_MAX
-    return ", ".join(names) if more <= 0 else f"{', '.join(names[: _NAMES_MAX - 1])} and {more + 1:,} more"
+    more = len(names) - NAMES_MAX
+    return ", ".join(names) if more <= 0 else f"{', '.join(names[: NAMES_MAX - 1])} and {more + 1:,} more"
 
 
 def overwritten_inputs(paths: Collection[str]) -> ResumeError:
     return ResumeError(
         f"the job writes over its own input {enumerate_files(paths)}, which an earlier run has already changed: "
         f"restore the input, {START_OVER}. A job that writes to another place can be resumed"
+    )
+
+
+def repeated_effects(paths: Collection[str], reason: str) -> ResumeError:
+    return ResumeError(
+        f"a task would repeat what it has done to {enumerate_files(paths)} in an earlier run, which cannot be taken "
+        f"back, as {reason}: restore the file or move it away and run the program again, {FINISH_ANYWAY}"
+    )
+
+
+def effects_of_other_tasks(paths: Collection[str]) -> ResumeError:
+    return ResumeError(
+        f"tasks with other code or arguments have already added to or updated {enumerate_files(paths)}, and this run "
+        f"might repeat that: remove or restore what they have changed and run the program again, {FINISH_ANYWAY}"
     )
 
 

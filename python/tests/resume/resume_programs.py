@@ -2,24 +2,27 @@
 
     python tests/resume/resume_programs.py [--package FOLDER] [--datasets] FIRST_SEED COUNT
 
-A seed gives a script, its files, the points at which all its processes are killed, and an edit. The resumed run must
-leave the result and the folder of one unbroken run on the original folder with that edit, or stop with `ResumeError`
-and change nothing. Without an edit it must skip the finished tasks. With `--datasets`, the tasks are those of
+A seed gives a script, its files, and the points at which all its processes are killed. Then the user edits the job, or
+somebody writes to any of its paths, between the runs or during the last. The journal may be on another file system, and
+the project may be copied. `Trial` has a method for each part of the promise. With `--datasets`, the tasks are those of
 `to_parquet` or `to_zarr`, which needs xarray and zarr.
 """
 
 from __future__ import annotations
 
 import argparse
+import contextlib
 import dataclasses
+import fnmatch
 import gzip
 import os
 import random
+import shutil
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from resume_kills import TIMEOUT_SECONDS, kill_all
@@ -35,6 +38,8 @@ FILES = {
     "model.py": "GAIN = open('settings.txt').read()\ndef gain(): return GAIN\n",
     "plugin.py": "NAME = 'first'\n",
     "out/0.txt": "of an earlier job",
+    "totals": "0",
+    "../beside/notes": "outside of the working directory",
 }
 READERS = {
     "built path": "Path('in', f'{item}.txt').read_text()",
@@ -51,7 +56,11 @@ READERS = {
 }
 WRITERS = {
     "file": "Path('out', f'{item}.txt').write_text(value)",
-    "file, unless it exists": "os.path.exists(path := f'out/{item}.once') or Path(path).write_text(value)",
+    "file, unless it exists": "os.path.exists(path := f'out/{item}.once') or write_slowly(path, value)",
+    "file outside": "write_slowly(f'../beside/{item}', value)",
+    "private folder": "os.mkdir(f'counts/{item}.private', 0o700)",
+    "native row": "with open('native.csv', 'ab') as file: os.write(file.fileno(), f'{item} {value}\\n'.encode())",
+    "total": "Path('totals').write_text(increment(Path('totals').read_text()))",
     "renamed file": "Path(f'out/{item}.tmp').write_text(value); os.replace(f'out/{item}.tmp', f'out/{item}.done')",
     "new folder": "os.makedirs(f'plots/{item}'); Path(f'plots/{item}/plot').write_text(value * 20_000)",
     "row": "with open(RESULTS, 'a') as file: print(item, value, file=file)",
@@ -59,7 +68,7 @@ WRITERS = {
     "compressed row": "with gzip.open('log.gz', 'ab') as file: file.write(f'{item} {value}\\n'.encode())",
     "copied folder": "shutil.copytree('extra', f'copies/{item}')",
     "archive": "with zipfile.ZipFile(f'out/{item}.zip', 'a') as file: file.writestr(zipfile.ZipInfo('v'), value)",
-    "counter": "(path := Path('counts', str(item))).write_text(str(int(path.read_text()) + 1))",
+    "counter": "increment_in_place(f'counts/{item}')",
     "shared file": "Path('status').write_text(str(item)); Path('status').write_text('busy')",
     "temporary file": "with tempfile.TemporaryDirectory(dir='.') as folder: Path(folder, 'part').write_text(value)",
     "link": "os.symlink('../extra', f'counts/{item}.link')",
@@ -84,6 +93,7 @@ DATASET_SUBMISSIONS = (
     "to_parquet(items, overwrite=True, write_metadata_file=True)",
     "to_parquet(items, overwrite=True, partition_on='key')",
     "to_parquet(items[:2], overwrite=True), to_parquet(items[2:], append=True)",
+    "to_parquet(items, append=True)",
     "to_zarr(items)",
     "to_zarr(items, mode='w')",
     "to_zarr(items[:2], mode='w'), to_zarr(items[2:], append_dim='t')",
@@ -122,8 +132,23 @@ def reach(point):
     handler = logging.FileHandler(b'../points')
     handler.handle(logging.makeLogRecord({{'msg': point}}))
     handler.close()
-    if posix.stat(b'../points').st_size >= 2 * posix.stat(b'../limit').st_size:
-        time.sleep(600)
+    while posix.stat(b'../points').st_size >= 2 * posix.stat(b'../limit').st_size:
+        time.sleep(0.01)
+
+def write_slowly(path, text):
+    with open(path, 'w') as file:
+        print(text[:5], end='', file=file, flush=True)
+        reach('-')
+        file.write(text[5:])
+
+def increment(text):
+    return str(int(text[0]) + 1) + text[1:]
+
+def increment_in_place(path):
+    with open(path, 'r+') as file:
+        text = file.read()
+        file.seek(0)
+        file.write(increment(text))
 
 def process(item):
     value = ' '.join(['version 1', str(item), {readers}])
@@ -172,7 +197,25 @@ EDITS: dict[str, Callable[[Path], object]] = {
     "deleted output": lambda folder: (folder / "out/1.txt").unlink(missing_ok=True),
 }
 """The edit of a reader has its name."""
-REFUSED_EDITS = ("plugin",)
+OVERWRITTEN = {
+    "f'{item}.txt').write_text": "job/out/?.txt",
+    "os.replace": "job/out/?.done",
+    "../beside/": "beside/?",
+    "Path('status')": "job/status",
+    "os.remove": "job/in/*",
+    "os.rename": "job/in/*",
+    "Path(RESULTS).write_text": "job/results.csv",
+    "rmtree": "job/plots/*",
+    "ZipFile": "job/out/?.zip",
+    "to_parquet(items))": "job/data/part.*",
+    "overwrite=True": "job/data/*",
+    "mode='w'": "job/data/*",
+}
+"""If a script has this text, its own code replaces or removes these paths."""
+FOREIGN = b"written by somebody else"
+OWN_FILES = ("points", "limit", "result", "messages", "journal", "__pycache__")
+Snapshot = dict[str, bytes | None]
+"""The contents of each file of a project, and `None` for a folder."""
 
 
 @dataclasses.dataclass
@@ -181,48 +224,83 @@ class Case:
     threads: int
     kill_points: list[int]
     edit: str | None
+    other_writer: str | None
+    """When it writes: `at once`, `later` or `during` the last run."""
+    place: str
+    """`here`, a `copy` of the project, or with the journal on an `other disk`."""
+    skips_by_itself: bool
+    resets_files: bool
 
     @classmethod
     def generate(cls, seed: int, has_dataset: bool) -> Case:
         generator = random.Random(seed)
         readers = generator.sample(sorted(READERS), generator.randint(1, 3))
-        writers = generator.sample(sorted(WRITERS.keys() - {generator.choice(CONSUMERS)}), generator.randint(1, 3))
+        writers = generator.sample(sorted(WRITERS.keys() - {generator.choice(CONSUMERS)}), generator.randint(2, 4))
+        consumes = not set(writers).isdisjoint(CONSUMERS)
         # A consumed input cannot be edited.
-        edits = [it for it in readers if it != "built path" or set(writers).isdisjoint(CONSUMERS)]
-        edit = generator.choice([None, None, *edits, *edits, *(it for it in EDITS if it not in READERS)])
-        # Tasks that overwrite a file at once cannot tell whose version it has.
-        threads = 1 if "shared file" in writers else generator.randint(1, 2)
+        edits = [name for name in readers if name != "built path" or not consumes]
+        edit = generator.choice([None, None, None, *edits, *(name for name in EDITS if name not in READERS)])
+        other_writer = generator.choice([None, None, None, "at once", "later", "during"])
+        # Tasks that overwrite a file at once have no definite result.
+        threads = 1 if {"shared file", "total", "native row"} & set(writers) else generator.randint(1, 2)
+        # A writer of Dask must get the same items in each run.
+        items = generator.choice(ITEM_LISTS[:1] if has_dataset else ITEM_LISTS)
+        setup = generator.choice(SETUPS[:-1] if has_dataset else SETUPS)
         script = SCRIPT.format(
-            readers=", ".join(f"({READERS[it]})" for it in readers),
-            writers="\n    ".join(WRITERS[it] for it in writers),
+            readers=", ".join(f"({READERS[name]})" for name in readers),
+            writers="\n    ".join(WRITERS[name] for name in writers),
             threads=threads,
-            items=generator.choice(ITEM_LISTS),
-            setup=generator.choice(SETUPS),
+            items=items,
+            setup=setup,
             submission=generator.choice(DATASET_SUBMISSIONS if has_dataset else SUBMISSIONS),
             functions=DATASET_FUNCTIONS * has_dataset,
         )
-        kill_points = [generator.randint(4, 2 * ITEMS + 1), *[generator.randint(1, 4)] * generator.randint(0, 1)]
-        return cls(script, threads, kill_points, edit)
+        kill_points = [generator.randint(4, 2 * ITEMS + 1)]
+        if kill_points[0] < 7:
+            kill_points.append(generator.randint(1, 4))
+        return cls(
+            script,
+            threads,
+            kill_points,
+            None if other_writer else edit,
+            other_writer,
+            place=generator.choice(["here", "here", "copy", "other disk"]),
+            skips_by_itself=(consumes and "listdir" in items) or ("renamed file" in writers and ".done" in setup),
+            resets_files=("row" in writers and "RESULTS" in setup) or ("new folder" in writers and "rmtree" in setup),
+        )
+
+    def overwrites(self, name: str) -> bool:
+        return any(code in self.script and fnmatch.fnmatch(name, paths) for code, paths in OVERWRITTEN.items())
 
 
-def create(root: Path, case: Case) -> Path:
+def create(project: Path, case: Case) -> Path:
     for name, text in {**FILES, "job.py": case.script}.items():
-        (root / "job" / name).parent.mkdir(parents=True, exist_ok=True)
-        (root / "job" / name).write_text(text)
-    return root / "job"
+        (project / "job" / name).parent.mkdir(parents=True, exist_ok=True)
+        (project / "job" / name).write_text(text)
+    return project
 
 
-def lines_of(path: Path) -> list[bytes]:
-    return sorted((gzip.decompress if path.suffix == ".gz" else bytes)(path.read_bytes()).splitlines())
+def snapshot(project: Path) -> Snapshot:
+    found = {}
+    for path in sorted(project.rglob("*")):
+        name = path.relative_to(project)
+        if set(name.parts).isdisjoint(OWN_FILES):
+            with contextlib.suppress(FileNotFoundError):
+                found[str(name)] = None if path.is_dir() else path.read_bytes()
+    return found
 
 
-def snapshot(folder: Path) -> dict[str, object]:
+def describe(project: Path) -> dict[str, object]:
     """Tasks append their rows in any order."""
-    return {
-        str(path.relative_to(folder)): "folder" if path.is_dir() else lines_of(path)
-        for path in folder.rglob("*")
-        if "__pycache__" not in path.parts
-    }
+    found: dict[str, object] = {}
+    for name, data in snapshot(project).items():
+        text = gzip.decompress(data or b"") if name.endswith(".gz") else data or b""
+        found[name] = sorted(text.splitlines()), (project / name).stat().st_mode
+    return found
+
+
+def differing(first: Mapping[str, object], second: Mapping[str, object]) -> list[str]:
+    return sorted(name for name in {*first, *second} if first.get(name, 0) != second.get(name, 0))
 
 
 @dataclasses.dataclass
@@ -232,56 +310,162 @@ class Outcome:
     messages: str
     points: str
 
+    @property
+    def has_stopped(self) -> bool:
+        return self.code != 0 and ("ResumeError" in self.messages or "python -m starling:" in self.messages)
 
-def run(folder: Path, package: Path, resumes: bool, edit: str | None = None, kill_at: int = 1000) -> Outcome:
-    points, result, messages = (folder.parent / name for name in ("points", "result", "messages"))
-    points.write_text("")
-    (folder.parent / "limit").write_bytes(bytes(kill_at))
-    command = [sys.executable, "-m", "starling", *["--resume", "../journal"] * resumes, "job.py"]
-    environment = {**os.environ, "PYTHONPATH": str(package), **({"SCALE": "2"} if edit == "variable" else {})}
-    with result.open("w") as stdout, messages.open("w") as stderr:
-        process = subprocess.Popen(command, cwd=folder, env=environment, stdout=stdout, stderr=stderr)
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    try:
-        while process.poll() is None and points.stat().st_size < 2 * kill_at:
-            assert time.monotonic() < deadline, f"the job hangs:\n{messages.read_text()}"
-            time.sleep(0.005)
-    finally:
-        if process.poll() is None:
-            kill_all(process)
-    return Outcome(process.returncode, result.read_text(), messages.read_text(), points.read_text())
+
+class Trial:
+    def __init__(self, seed: int, root: Path, package: Path, has_dataset: bool, other_disk: str) -> None:
+        self.case, self.generator = Case.generate(seed, has_dataset), random.Random(-seed)
+        self.root, self.package = root, package
+        self.project = create(root / "resumed", self.case)
+        self.journal = other_disk if self.case.place == "other disk" else "../journal"
+        self.original = snapshot(self.project)
+        self.environment = {**os.environ, "PYTHONPATH": str(package)}
+        self.outcomes: list[Outcome] = []
+        self.foreign: list[str] = []
+
+    def run(self, project: Path, pause_at: int = 1000, in_pause: Callable[[], None] | None = None) -> Outcome:
+        """Without `in_pause`, the run is killed at that point."""
+        points, limit, result, messages = (project / name for name in OWN_FILES[:4])
+        points.write_text("")
+        limit.write_bytes(bytes(pause_at))
+        options = ["--resume", self.journal] if project == self.project else []
+        command = [sys.executable, "-m", "starling", *options, "job.py"]
+        with result.open("w") as stdout, messages.open("w") as stderr:
+            process = subprocess.Popen(command, cwd=project / "job", env=self.environment, stdout=stdout, stderr=stderr)
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        try:
+            while process.poll() is None and points.stat().st_size < 2 * pause_at:
+                assert time.monotonic() < deadline, f"the job hangs:\n{messages.read_text()}"
+                time.sleep(0.005)
+            if in_pause is not None and process.poll() is None:
+                in_pause()
+                limit.write_bytes(bytes(1000))
+                process.wait(TIMEOUT_SECONDS)
+        finally:
+            if process.poll() is None:
+                kill_all(process)
+        return Outcome(process.returncode, result.read_text(), messages.read_text(), points.read_text())
+
+    def write_as_somebody_else(self) -> None:
+        """Takes the job's latest file, any other of its files, and any file at all. It adds one beside them."""
+        files = {name: data for name, data in snapshot(self.project).items() if data is not None}
+        names = [name for name in files if not name.endswith(".py") and "tmp" not in name and "/." not in name]
+        written = [name for name in names if files[name] != self.original.get(name)] or names
+        latest = max(written, key=lambda name: (self.project / name).stat().st_mtime_ns)
+        chosen = [latest, self.generator.choice(written), self.generator.choice(names)]
+        for name in {*self.generator.sample(chosen, 2), f"{os.path.dirname(latest)}/_notes"}:
+            # Only its time tells who has written a file that the killed task had open.
+            if files.get(name) == b"versi" and self.case.other_writer != "later":
+                continue
+            with (self.project / name).open("ab") as file:
+                file.write(b"\n" + FOREIGN + b"\n")
+            if self.case.other_writer == "later":
+                os.utime(self.project / name, (time.time() + 600,) * 2)
+            self.foreign.append(name)
+
+    def check(self) -> None:
+        case = self.case
+        for point in case.kill_points:
+            self.outcomes.append(self.run(self.project, point))
+        source, at_copy = self.project, snapshot(self.project)
+        if case.place == "copy":
+            self.project = shutil.copytree(source, self.root / "copy", symlinks=True)
+        if case.edit is not None:
+            EDITS[case.edit](self.project / "job")
+            self.environment.update({"SCALE": "2"} if case.edit == "variable" else {})
+        if case.other_writer in ("at once", "later"):
+            self.write_as_somebody_else()
+        before = snapshot(self.project)
+        # An open file keeps its inode from being used again.
+        with (self.project / "job/totals").open() as totals:
+            resumed = self.run(self.project, self.generator.randint(1, 3), self.look_during_run)
+            self.outcomes.append(resumed)
+            assert os.path.samestat(os.fstat(totals.fileno()), os.stat(totals.name)), "a file has another inode"
+        after = snapshot(self.project)
+        assert source == self.project or snapshot(source) == at_copy, "the original project has changed"
+        self.check_foreign_bytes(after)
+        self.check_nothing_is_doubled(after)
+        if resumed.code != 0:
+            return self.check_failure(resumed, before, after)
+        if case.edit == "dropped item":
+            self.check_unused_outputs(resumed, before, after)
+        elif case.other_writer is None and case.edit != "new code":
+            self.compare_with_unbroken_run(resumed)
+
+    def look_during_run(self) -> None:
+        copies = [name for name in snapshot(self.project) if name.endswith(("-undone", "-hidden"))]
+        assert not copies, "a copy lies among the outputs"
+        if self.case.other_writer == "during":
+            self.write_as_somebody_else()
+
+    def check_foreign_bytes(self, after: Snapshot) -> None:
+        for name in self.foreign:
+            assert self.case.overwrites(name) or FOREIGN in (after.get(name) or b""), f"foreign bytes are gone: {name}"
+
+    def check_nothing_is_doubled(self, after: Snapshot) -> None:
+        for name, data in after.items():
+            if name.endswith(".csv"):
+                items = [line[0] for line in data.splitlines() if b"version" in line and line[:1].isdigit()]
+                assert len(items) == len(set(items)), f"a row is there twice: {name}"
+            elif fnmatch.fnmatch(name, "job/counts/?"):
+                assert data[:1] in b"12", f"an update counts twice: {name}"
+        assert int(after["job/totals"][:1]) <= ITEMS + (self.case.edit == "new input"), "an update counts twice: totals"
+
+    def check_failure(self, resumed: Outcome, before: Snapshot, after: Snapshot) -> None:
+        case = self.case
+        if not resumed.has_stopped:
+            # A plain second run fails in the same way.
+            is_obstructed = "FileExistsError" in resumed.messages or "FileNotFoundError" in resumed.messages
+            has_broken_dataset = any(name.startswith("job/data") for name in self.foreign)
+            assert has_broken_dataset or (is_obstructed and (self.foreign or case.edit == "new code")), "it has failed"
+            return
+        assert self.foreign or case.edit in ("plugin", "new code", "dropped item"), "the run has stopped"
+        if case.other_writer != "during" and not case.skips_by_itself:
+            assert "." not in resumed.points, "the run has stopped after all its work"
+        names = [os.path.basename(name) for name in after]
+        assert any(name in resumed.messages.splitlines()[-1] for name in names), "the stop names no file"
+        if not resumed.points and "took back" not in resumed.messages and "moved" not in resumed.messages:
+            changed = [name for name in differing(before, after) if before.get(name) and not case.overwrites(name)]
+            assert not changed, f"a run that has stopped has changed files: {changed}"
+
+    def check_unused_outputs(self, resumed: Outcome, before: Snapshot, after: Snapshot) -> None:
+        for name in ("job/out/0.txt", "job/out/0.done", "job/out/0.once", "beside/0"):
+            if before.get(name) != self.original.get(name) and "took back" not in resumed.messages:
+                assert after.get(name) == before[name], f"a finished output is gone: {name}"
+                assert "only an earlier run has written" in resumed.messages, f"an output is not listed: {name}"
+
+    def compare_with_unbroken_run(self, resumed: Outcome) -> None:
+        case = self.case
+        if case.skips_by_itself and (case.edit or case.resets_files):
+            return
+        project = create(self.root / "unbroken", case)
+        if case.edit is not None:
+            EDITS[case.edit](project / "job")
+        unbroken = self.run(project)
+        assert unbroken.code == 0, unbroken.messages
+        assert case.skips_by_itself or resumed.result == unbroken.result, f"the result differs: {resumed.result}"
+        names = differing(describe(self.project), describe(project))
+        assert not names, f"the folder differs: {names}"
+        # The tasks of Dask's writers have the absolute path of their target.
+        if case.edit is None and not case.resets_files and not (case.place == "copy" and "to_zarr" in case.script):
+            repeated = sum(outcome.points.count("<") for outcome in self.outcomes) - ITEMS
+            assert repeated <= case.threads * len(case.kill_points), "too many tasks have run again"
 
 
 def check(seed: int, root: Path, package: Path = PACKAGE, has_dataset: bool = False) -> None:
     """Raises `AssertionError` if the promise is broken."""
-    case = Case.generate(seed, has_dataset)
-    original, folder = create(root / "unbroken", case), create(root / "resumed", case)
-    killed = [run(folder, package, True, kill_at=case.kill_points[0])]
-    # A second kill may come before the edit, or after it.
-    edits_first = seed % 2 == 0
-    for step in ("edit", "kill") if edits_first else ("kill", "edit"):
-        if step == "edit" and case.edit is not None:
-            for each in (original, folder):
-                EDITS[case.edit](each)
-        elif step == "kill" and case.kill_points[1:] and case.kill_points[0] < 2 * ITEMS - 4:
-            killed.append(run(folder, package, True, case.edit if edits_first else None, case.kill_points[1]))
-    before = snapshot(folder)
-    resumed = run(folder, package, True, case.edit)
-    context = f"seed {seed}, edit {case.edit}, kills {case.kill_points}:\n{case.script}\n{resumed.messages}"
-    if resumed.code != 0:
-        assert case.edit in REFUSED_EDITS, f"the run has failed, {context}"
-        assert "--resume-anyway" in resumed.messages, f"the run has failed, {context}"
-        assert snapshot(folder) == before, f"a refused run has changed the folder, {context}"
-        return
-    unbroken = run(original, package, False, case.edit)
-    assert unbroken.code == 0, unbroken.messages
-    assert resumed.result == unbroken.result, f"the result differs, {context}{resumed.result}{unbroken.result}"
-    files, expected = snapshot(folder), snapshot(original)
-    differing = sorted(name for name in {*files, *expected} if files.get(name) != expected.get(name))
-    assert not differing, f"the folder differs in {differing}, {context}"
-    if case.edit is None:
-        repeated = sum(it.points.count("<") for it in (*killed, resumed)) - ITEMS
-        assert repeated <= case.threads * len(killed), f"too many tasks have run again, {context}"
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as other_disk:
+        trial = Trial(seed, root, package, has_dataset, other_disk)
+        try:
+            trial.check()
+        except AssertionError as error:
+            case = dataclasses.replace(trial.case, script="")
+            program = trial.case.script.partition("def process")[2].replace(DATASET_FUNCTIONS, "")
+            messages = "".join(outcome.messages for outcome in trial.outcomes)
+            raise AssertionError(f"seed {seed}: {error}\n{case} {trial.foreign}\n{program}{messages}") from error
 
 
 def main() -> None:

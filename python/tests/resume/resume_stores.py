@@ -98,6 +98,11 @@ def test_a_half_finished_array_continues(runs: Runs, store: Store, options: dict
     store.fs.rm_file(store / f"out/{chunks_in(store, 'out')[1]}")
     assert runs.run(program) == 1
     open_array(store, "out", "r+")[6] = 0.5
+    if not options:
+        with pytest.raises(ResumeError, match="has added or changed c/3 since"):
+            runs.run(program)
+        assert open_array(store, "out")[6] == 0.5
+        store.fs.rm_file(store / "out/c/3")
     assert runs.run(program) == 1
     assert open_array(store, "out")[:].tolist() == list(range(1, 9))
     store.fs.rm(store / "out", recursive=True)
@@ -121,7 +126,7 @@ def test_chunks_that_are_left_out_count_as_written(runs: Runs, store: Store) -> 
     runs.run(program)
     assert (len(chunks_in(store, "out")), runs.run(program)) == (1, 0)
     open_array(store, "out", "r+")[0] = 5
-    assert runs.run(program) == 1
+    assert runs.run(program) == 0
     assert open_array(store, "out")[:].tolist() == [0] * 6 + [1, 1]
 
 
@@ -160,11 +165,31 @@ def test_the_default_mode_keeps_what_somebody_else_has_added(runs: Runs, store: 
     runs.run(lambda: save(dataset(costly(runs)), store))
     save(dataset(np.ones(8)).rename(v="checked"), store, mode="a")
     before = store.files("out")
-    with pytest.raises(ResumeError, match="something else has added checked since"):
+    with pytest.raises(ResumeError, match=r"something else has added or changed .*checked"):
         runs.run(lambda: save(dataset(costly(runs)), store))
     assert store.files("out") == before
     assert runs.run(lambda: save(dataset(costly(runs)), store, mode="w"), finish=True) == 0
     assert not any(name.startswith("checked") for name in store.files("out"))
+
+
+def test_the_default_mode_keeps_what_somebody_else_has_appended(runs: Runs, store: Store) -> None:
+    runs.run(lambda: save(dataset(costly(runs)), store))
+    save(dataset(np.arange(9.0, 11.0), 8), store, append_dim="t")
+    with pytest.raises(ResumeError, match="something else has added or changed"):
+        runs.run(lambda: save(dataset(costly(runs)), store))
+    assert values_in(store) == list(range(1, 11))
+
+
+def test_a_half_done_append_keeps_a_value_that_somebody_else_has_corrected(runs: Runs, store: Store) -> None:
+    def program() -> None:
+        save(dataset(costly(runs, 4, 8), 4), store, append_dim="t")
+
+    save(dataset(np.arange(4.0)), store, encoding={"v": {"chunks": (2,)}})
+    runs.crash(program, 1)
+    open_array(store, "out/v", "r+")[4:] = 9
+    with pytest.raises(ResumeError, match="something else has changed it since"):
+        runs.run(program)
+    assert values_in(store) == [0, 1, 2, 3, 9, 9, 9, 9]
 
 
 def test_a_store_with_groups_continues_in_the_default_mode(runs: Runs, store: Store) -> None:
@@ -372,6 +397,7 @@ def test_tasks_that_write_regions_themselves_run_again(runs: Runs, store: Store)
         get_client().gather(get_client().map(fill, starts))
 
     runs.run(program)
+    assert (runs.run(program), values_in(store)) == (2 if options else 0, list(range(8)))
     store.fs.rm(store / "out", recursive=True)
     assert runs.run(program) == 2
     assert values_in(store) == list(range(8))

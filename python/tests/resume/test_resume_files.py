@@ -148,8 +148,8 @@ def test_a_series_of_appends_continues(runs: Runs, store: Store, first: dict[str
 
     store.write("out/_SUCCESS", b"")
     runs.crash(program, 5)
-    # This run ends while the files of the last append are hidden.
     runs.run(lambda: write(store, costly(runs, rows(0, 2)), **first, write_metadata_file=True))
+    assert len(numbers_in(store)) == 10
     assert runs.run(program, finish=True) == 1
     assert (numbers_in(store), rows_in_metadata(store)) == (list(range(12)), 12)
     assert runs.result == [6, 6, 28, 28, 66, 66]
@@ -185,7 +185,13 @@ def test_a_half_done_write_that_the_script_skips_stops_the_next_step(runs: Runs,
             runs.run(step)
     assert (store.files("third"), (runs.folder / "log").read_text()) == ([], "")
     with pytest.raises(ResumeError, match=r"has left a write to [^,]*second half done"):
+        runs.run(lambda: write_missing("second"), finish=True)
+    with pytest.warns(RuntimeWarning) as warnings:
         runs.run(lambda: None, finish=True)
+    assert [str(each.message).rpartition("/")[2].partition(":")[0] for each in warnings] == [
+        "second half done",
+        "first",
+    ]
 
 
 def test_an_omitted_lazy_write_to_a_remote_store_is_named(runs: Runs) -> None:
@@ -195,12 +201,46 @@ def test_an_omitted_lazy_write_to_a_remote_store_is_named(runs: Runs) -> None:
         runs.run(lambda: None, finish=True)
 
 
-@pytest.mark.parametrize("options", [{"append": True}, {"partition_on": "key"}], ids=lambda it: "-".join(it))
-def test_other_data_never_replaces_a_finished_write(runs: Runs, store: Store, options: dict[str, Any]) -> None:
-    runs.run(lambda: write(store, costly(runs, rows()), **options))
+def test_other_data_never_replaces_a_finished_append(runs: Runs, store: Store) -> None:
+    runs.run(lambda: write(store, costly(runs, rows()), append=True))
     with pytest.raises(ResumeError, match=r"an earlier run has written .*part\.0\.parquet"):
-        runs.run(lambda: write(store, costly(runs, rows(100)), **options))
+        runs.run(lambda: write(store, costly(runs, rows(100)), append=True))
     assert numbers_in(store) == list(range(2 * PARTS))
+
+
+def test_the_partitions_of_other_data_stay_and_are_listed(runs: Runs, store: Store) -> None:
+    runs.run(lambda: write(store, costly(runs, rows(0, 1).assign(key=1)), partition_on="key"))
+    with pytest.warns(RuntimeWarning, match=r"only an earlier run has written [^,]*key=1/part\.0\.parquet: remove"):
+        runs.run(lambda: write(store, costly(runs, rows(2, 1).assign(key=2)), partition_on="key"), finish=True)
+    assert numbers_in(store) == [0, 1, 2, 3]
+
+
+def test_an_append_keeps_the_files_of_another_job_that_have_its_names(runs: Runs, store: Store) -> None:
+    def program() -> None:
+        write(store, costly(runs, rows()), append=True)
+
+    runs.crash(program, 2)
+    finished = store.files("out")
+    for name in {f"part.{number}.parquet" for number in range(PARTS)}.difference(finished):
+        store.write(f"out/{name}", rows(100, 1).to_parquet())
+    assert (runs.run(program), runs.run(program)) == (2, 0)
+    assert numbers_in(store) == [*range(2 * PARTS), 100, 100, 101, 101]
+    store.write(f"out/{finished[0]}", rows(200, 1).to_parquet())
+    with pytest.raises(ResumeError, match=f"{finished[0]} in an earlier run, which cannot be taken back"):
+        runs.run(program)
+    assert 200 in numbers_in(store)
+
+
+def test_the_mode_x_overwrites_only_the_files_of_the_job(runs: Runs, tmp_path: Path) -> None:
+    def program() -> None:
+        costly(runs, rows(parts=2)).to_csv(tmp_path / "out/*.csv", mode="xt")
+
+    runs.crash(program, 1)
+    runs.run(program)
+    (tmp_path / "out/0.csv").write_text("by hand")
+    with pytest.raises(FileExistsError):
+        runs.run(program)
+    assert (tmp_path / "out/0.csv").read_text() == "by hand"
 
 
 def test_an_append_is_refused_if_its_record_may_be_lost(runs: Runs, store: Store) -> None:

@@ -6,7 +6,6 @@ import contextlib
 import dataclasses
 import functools
 import os
-import random
 import signal
 import sqlite3
 import subprocess
@@ -16,6 +15,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import dask
 import fsspec
 import pytest
 import resume_programs
@@ -23,11 +23,9 @@ from resumed_runs import count_call
 
 from starling import Client, LocalCluster, ResumeError
 from starling._resume.journal import contents, records
-from starling._resume.journal.executions import Change, Operation
 from starling._resume.journal.folder import LocalFolder, open_folder
 from starling._resume.journal.writer import Destination, Writer
 from starling._resume.observing import stamps
-from starling._resume.undo.appends import Append, AppendedFile
 
 LARGE = stamps.SMALL_BYTES_MAX + 1
 
@@ -51,10 +49,13 @@ class Job:
     cluster: LocalCluster
     folder: Path
 
+    def wrap(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        return functools.partial(counted, os.fsencode(self.folder / "log"), function, os.fsencode(self.folder))
+
     def run(self, function: Callable[..., Any], items: Any = (0,), finish: bool = False, **options: Any) -> Any:
         """Returns the results, and the number of tasks that have run."""
         (log := self.folder / "log").write_text("")
-        task = functools.partial(counted, os.fsencode(log), function, os.fsencode(self.folder))
+        task = self.wrap(function)
         with Client(self.cluster, resume=self.folder / "journal", **options) as client:
             results = [client.submit(task, item).result() for item in items]
             if finish:
@@ -78,7 +79,7 @@ def by_value(source: str) -> Any:
 @pytest.mark.full_program
 @pytest.mark.linux_only
 @pytest.mark.parametrize("seed", range(8))
-def test_a_resumed_run_equals_an_unbroken_one(seed: int, tmp_path: Path) -> None:
+def test_a_generated_job_keeps_the_promise(seed: int, tmp_path: Path) -> None:
     resume_programs.check(seed, tmp_path)
 
 
@@ -173,7 +174,7 @@ def test_a_database_that_has_lost_the_rows_of_finished_tasks_stops_the_run(
     with Client(job.cluster, resume=job.folder / "journal") as client:
         execute("DELETE FROM t WHERE rowid = 1")
         with pytest.raises(ResumeError, match="db, which has lost rows since"):
-            client.submit(abs, 1)
+            client.submit(job.wrap(function), 1)
     (job.folder / "db").unlink()
     with pytest.raises(ResumeError, match="db, which has lost rows since"):
         job.run(function, [1, 2])
@@ -233,7 +234,7 @@ def test_another_task_is_stopped_before_it_changes_an_overwritten_input(job: Job
     function = by_value("def f(): data = open(path[:-1]).read(); open(path[:-1], 'w').write(data + '.')")
     (job.folder / "a").write_text(" " * LARGE)
     job.run(function, ["a1"])
-    with pytest.raises(ResumeError, match=r"writes over its own input .*/a, which"):
+    with pytest.raises(ResumeError, match=r"have already added to or updated .*/a, and"):
         job.run(function, ["a2"])
     assert (job.folder / "a").stat().st_size == LARGE + 1
     assert job.run(function, ["a1", "a3"], finish=True)[1] == 1
@@ -245,23 +246,19 @@ def test_rows_that_a_script_has_seen_before_its_client_are_not_dropped(job: Job)
         (job.folder / item).write_text(item)
     job.run(function, "ab")
     (job.folder / "b").write_text("B")
-    with pytest.raises(ResumeError, match=r"an earlier run has written .*/rows, and this run has not"):
-        job.run(function, "bc", finish=True)
-    assert job.run(function, "abc", finish=True)[1] == 0
+    with pytest.warns(RuntimeWarning, match=r"only an earlier run has written .*/rows"):
+        assert job.run(function, "bc", finish=True)[1] == 2
     assert sorted((job.folder / "rows").read_text().split()) == ["B", "a", "c"]
 
 
-def test_a_script_that_skips_finished_outputs_keeps_them(job: Job, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_script_that_skips_finished_outputs_keeps_them(job: Job) -> None:
     function = by_value("def f(): open(path, 'w').write('half'); assert item < 2")
     with pytest.raises(AssertionError):
         job.run(function, [0, 1, 2])
-    job.run(function, [])
-    assert "/2 unfinished, and this run has not written it" in capsys.readouterr().err
-    with pytest.raises(ResumeError, match=r"an earlier run has written .*/2, and this run has not"):
-        job.run(function, [], finish=True)
-    assert sorted(it.name for it in job.folder.glob("?")) == ["0", "1", "2"]
-    (job.folder / "2").unlink()
-    with pytest.warns(RuntimeWarning, match=r"only an earlier run has written .*/0, .*/1: remove"):
+    with (
+        pytest.warns(RuntimeWarning, match=r"has not repeated the tasks whose part of .*/2 it has taken back"),
+        pytest.warns(RuntimeWarning, match=r"only an earlier run has written .*/0, .*/1: remove"),
+    ):
         job.run(function, [], finish=True)
     assert sorted(it.name for it in job.folder.glob("?")) == ["0", "1"]
 
@@ -276,7 +273,7 @@ def f(): kept = open(path, 'a'); kept.write('a'); open(path, 'ab', 0).write(b'b'
     assert (job.folder / "0").read_text() == "ba"
 
 
-def test_a_small_intermediate_file_that_a_later_task_has_removed_is_restored(job: Job) -> None:
+def test_a_small_intermediate_file_that_a_later_task_has_removed_is_not_missed(job: Job) -> None:
     function = by_value("def f(): open(path[:-1], 'w').write('x') if item[1] == 'w' else os.remove(path[:-1])")
     assert [job.run(function, ["aw", "ar", "bw"])[1] for _ in range(2)] == [3, 0]
     assert [it.name for it in job.folder.glob("?")] == ["b"]
@@ -286,10 +283,36 @@ def test_rows_that_have_moved_are_not_appended_again(job: Job) -> None:
     function = by_value("def f(): print(item, file=open(folder + b'/rows', 'a'))")
     (rows := job.folder / "rows").write_text("n\n")
     job.run(function, [1, 2])
-    rows.write_text("number\n1\n2\n")
-    with pytest.raises(ResumeError, match="rows, whose rows have moved"):
+    rows.write_text("n\n2\n1\n")
+    with pytest.raises(ResumeError, match="rows in an earlier run, which cannot be taken back"):
         job.run(function, [1, 2])
-    assert rows.read_text() == "number\n1\n2\n"
+    assert rows.read_text() == "n\n2\n1\n"
+
+
+@pytest.mark.parametrize("is_graph", [False, True])
+@pytest.mark.parametrize("always_runs", [False, True])
+def test_a_task_whose_dependency_runs_again_replaces_its_row(job: Job, is_graph: bool, always_runs: bool) -> None:
+    read = job.wrap(by_value("def f(): return open(path).read()"))
+    append = job.wrap(by_value("def f(): print(item, file=open(folder + b'/rows', 'a'))"))
+    for texts in ("abc", "aBc", "AXc", "AXc"):
+        for item, text in enumerate(texts):
+            (job.folder / str(item)).write_text(text)
+        annotation = dask.annotate(resume=False) if always_runs else contextlib.nullcontext()
+        with Client(job.cluster, resume=job.folder / "journal") as client, annotation:
+            if is_graph:
+                dask.compute([dask.delayed(append)(dask.delayed(read)(item)) for item in range(3)])
+            else:
+                client.gather(client.map(append, client.map(read, range(3))))
+        assert sorted((job.folder / "rows").read_text().split()) == sorted(texts)
+
+
+def test_a_scratch_file_that_the_script_reads_is_written_again(job: Job) -> None:
+    write = job.wrap(by_value("def f(): open(folder + b'/scratch', 'w').write(item)"))
+    for _ in range(2):
+        with Client(job.cluster, resume=job.folder / "journal") as client:
+            for item in "abc":
+                client.submit(write, item).result()
+                assert (job.folder / "scratch").read_text() == item
 
 
 def test_threads_are_observed(tmp_path: Path) -> None:
@@ -298,25 +321,6 @@ def test_threads_are_observed(tmp_path: Path) -> None:
         for text in "ab":
             (tmp_path / "0").write_text(text)
             assert [job.run(function) for _ in range(2)] == [([text], 1), ([text], 0)]
-
-
-def test_cut_appends_leave_exactly_the_other_bytes(tmp_path: Path) -> None:
-    generator, path = random.Random(0), tmp_path / "rows"
-    for _ in range(300):
-        text, others, appends = b"header\n", b"header\n", []
-        for _ in range(generator.randrange(1, 6)):
-            # These tasks see the same size, and then write in any order.
-            rows = [b"%d\n" % generator.choice([1, 11, 2]) for _ in range(generator.randint(1, 3))]
-            changes = [Change(Operation.APPEND, str(path), f"{len(text)}:0", 0, row) for row in rows]
-            appends += [Append(1, generator.randbytes(16), change) for change in changes]
-            foreign = generator.choice([b"", b"", b"21\n"])
-            text, others = text + b"".join(generator.sample(rows, len(rows))) + foreign, others + foreign
-        path.write_bytes(text)
-        file = AppendedFile(str(path), appends, lambda *_: None)
-        file.cut({it.execution for it in appends})
-        assert path.read_bytes() == others
-        file.put_back()
-        assert path.read_bytes() == text
 
 
 SCRIPT = """
@@ -331,13 +335,12 @@ def plot(day):
 if __name__ == "__main__":
     client = Client(n_workers=1, threads_per_worker=1, dashboard_address=None)
     done = Path("done").read_text().split() if "progress" in sys.argv and os.path.exists("done") else []
-    done += os.environ.get("DONE", "")
     for day in set(sys.argv[2]) - set(done):
         client.submit(plot, day).result()
         with open("done", "a") as file:
             print(day, file=file)
     print(sorted(it.stem for it in Path().glob("*.png")), flush=True)
-    time.sleep(60 * ("waits" in sys.argv and "DONE" not in os.environ))
+    time.sleep(60 * ("waits" in sys.argv))
     sys.exit(int(sys.argv[1]))
 """
 
@@ -365,30 +368,15 @@ def test_ctrl_c_says_how_to_go_on_and_another_program_is_refused(tmp_path: Path)
     assert (process.returncode, line.endswith("run the same command again to go on")) == (130, True)
     assert "an unfinished job of job.py, and not of other.py" in launch(tmp_path, "other.py", "0", "c")[1]
     result, messages = launch(tmp_path, "job.py", "0", "b")
-    assert (result, "what only an earlier run has written to a.png was moved to" in messages) == ("['b']\n", True)
+    assert (result, "only an earlier run has written a.png" in messages) == ("['a', 'b']\n", True)
     assert [it.name for it in tmp_path.rglob("a.png")] == ["a.png"]
 
 
 @pytest.mark.full_program
 def test_a_script_that_records_its_progress_keeps_the_files_of_finished_tasks(tmp_path: Path) -> None:
     launch(tmp_path, "job.py", "1", "ab", "progress")
-    result, messages = launch(tmp_path, "job.py", "1", "ab", "progress")
-    assert (result, "so the files of finished tasks stay in place" in messages) == ("['a', 'b']\n", True)
-    messages = launch(tmp_path, "job.py", "0", "abc", "progress")[1]
-    assert "the program has changed, and it reads and then writes" in messages
-    assert sorted(it.name for it in tmp_path.glob("*.png")) == ["a.png", "b.png"]
-
-
-@pytest.mark.full_program
-def test_outputs_that_an_unchanged_script_omits_come_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    process = start(tmp_path, "job.py", "0", "ab", "waits")
-    process.stdout.readline()
-    process.send_signal(signal.SIGINT)
-    process.communicate(timeout=100)
-    # This stands for progress that the script keeps in a database.
-    monkeypatch.setenv("DONE", "a")
-    assert "this run lacked their part of a.png" in launch(tmp_path, "job.py", "0", "ab", "waits")[1]
-    assert launch(tmp_path, "job.py", "0", "ab", "waits")[0] == "['a', 'b']\n"
+    result, messages = launch(tmp_path, "job.py", "0", "abc", "progress")
+    assert (result, "only an earlier run has written a.png, b.png" in messages) == ("['a', 'b', 'c']\n", True)
 
 
 def test_a_journal_of_format_1_is_used_after_a_warning(job: Job) -> None:

@@ -30,8 +30,8 @@ class ResumeMethods(ClientBase):
     @awaitable
     def finish_resume(self) -> None:
         """Declares the job finished, and empties its journal, so that the next run starts afresh. Later tasks are not
-        saved. Without a journal, this does nothing. Raises :class:`ResumeError`, and keeps the journal, if files remain
-        that an unbroken run would not have written.
+        saved. Without a journal, this does nothing. Raises :class:`ResumeError`, and keeps the journal, if the script
+        has taken a half-done data set for a finished one.
 
         Examples
         --------

@@ -36,7 +36,9 @@ def write_csv(context: WriterContext, write: Callable[..., Any], call: BoundArgu
     if "a" in mode:
         return _append_once(context, target, lambda: sum((it.stamp() or (0,))[0] for it in files), "bytes", write, call)
     if "x" in mode and "created" in target.earlier_flags and not target.is_truncated:
-        arguments["mode"] = mode.replace("x", "w")
+        # Otherwise the writer refuses the file, as the call asks.
+        if all((stamp := file.stamp()) is None or context.job.files.ownership.owns(file, stamp) for file in files):
+            arguments["mode"] = mode.replace("x", "w")
     elif "x" in mode and not any(file.stamp() for file in files):
         target.set_flags("created")
     target.is_truncated = True

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import posixpath
-import shutil
 import stat
 import threading
 from collections import Counter
@@ -82,6 +81,13 @@ class Location(NamedTuple):
         except (FileNotFoundError, NotADirectoryError):
             return None
 
+    def modification_time(self) -> float | None:
+        """None if the file is missing, or its file system has no times."""
+        try:
+            return os.path.getmtime(self.path) if self.fs is None else float(self.fs.modified(self.path).timestamp())
+        except (FileNotFoundError, NotImplementedError):
+            return None
+
     def walk(self) -> Iterator[tuple[str, Stamp]]:
         """The relative names and the stamps of all files below this folder."""
         if self.fs is None:
@@ -134,14 +140,6 @@ class Location(NamedTuple):
         elif paths:
             self.fs.copy(list(paths), list(paths.values()), on_error="raise")
             self.remove_files(new_names)
-
-    def remove_folder(self) -> None:
-        with contextlib.suppress(FileNotFoundError):
-            if self.fs is None:
-                shutil.rmtree(self.path)
-            else:
-                self.fs.invalidate_cache()
-                self.fs.rm(self.path, recursive=True)
 
     def sync_and_stamp(self, names: Iterable[str]) -> dict[str, Stamp | None]:
         """The stamps of files in this folder, once their contents would survive a crash of the machine.

@@ -1,4 +1,4 @@
-"""Stops a run that omits a call of a writer which an earlier run has left half done, as soon as that is known."""
+"""Stops a run that takes a half-done data set for a finished one, and lists those that it does not write again."""
 
 from __future__ import annotations
 
@@ -22,9 +22,23 @@ IS_LAZY: Final = "has a call that returns before its tasks run"
 class OmittedCalls:
     def __init__(self, job: JournalRun, targets: Targets) -> None:
         self._job, self._targets = job, targets
-        urls = [] if job.options.resume_anyway else target_notes.find(target_notes.WRITTEN, job.contents.notes.values())
-        self._earlier = [Target(job, Location(url)) for url in urls]
-        self._half_done = [it for it in self._earlier if it.has_unfinished_call or self._lacks_files(it)]
+        urls = set()
+        for url in target_notes.find(target_notes.WRITTEN, job.contents.notes.values()):
+            moved = (run.relocation.present_path(url) for run in job.contents.runs.values())
+            urls.add(next((path for path in moved if path != url), url))
+        self._earlier = [Target(job, Location(url)) for url in sorted(urls)]
+        for target in self._earlier:
+            # Only such runs hide local files. A remote target must wait for the credentials of its call.
+            may_have_hidden = any(run.text is None or not run.has_all_records for run in job.contents.runs.values())
+            is_of_original = any(run.relocation.may_be_of_original(target.url) for run in job.contents.runs.values())
+            if may_have_hidden and "://" not in target.url and not is_of_original:
+                target.leftovers.unhide()
+        self._half_done = [
+            target for target in self._earlier if target.has_unfinished_call or self._lacks_files(target)
+        ]
+        if job.options.resume_anyway:
+            self._half_done = []
+        self._seen: set[str] = set()
         self.written_folders: set[str] = set()
         """Those to which the tasks of this run write."""
 
@@ -53,6 +67,9 @@ class OmittedCalls:
         is_written = any(f"{it}/".startswith(f"{target.url}/") for it in self.written_folders)
         return IS_LAZY in target.flags and not (target.call_count or target.pending_call or is_written)
 
+    def note_script_read(self, path: str) -> None:
+        self._seen.update(target.url for target in self._half_done if path.startswith(f"{target.url}/"))
+
     def check_call(self, target: Target) -> None:
         """A script that has looked for a half-done output, and goes on to a new one, has taken it for finished."""
         if not target.earlier_calls:
@@ -68,17 +85,16 @@ class OmittedCalls:
                 _refuse([target.url])
 
     def check_finish(self) -> None:
-        """A program may skip a finished call, as when it finds the output. Then it is the same program."""
-        _refuse([it.url for it in self._find_unfinished()])
-        if self._job.has_changes() and (
-            outdated := [it.url for it in self._current(self._earlier) if it.remaining_calls]
-        ):
-            raise ResumeError(
-                f"the program or its inputs have changed, and only an earlier run has written to "
-                f"{enumerate_files(outdated)}: remove what is outdated and run the program again, {FINISH_ANYWAY}"
-            )
+        """Only the end shows that a script which has seen a half-done output does not complete it."""
+        unfinished = [target.url for target in self._find_unfinished()]
+        _refuse([url for url in unfinished if url in self._seen or self._job.script.has_looked_for(url)])
+        if unfinished:
+            warn(f"an earlier run has left a write to {enumerate_files(unfinished)} half done: remove or repeat it")
+        omitted = {target.url for target in self._current(self._earlier) if target.remaining_calls}
+        self._job.unused_outputs |= omitted.difference(unfinished)
         # Without the call, the credentials for a listing are unknown.
         if remote := [it.url for it in self._current(self._earlier) if "://" in it.url and self._omits_lazy_call(it)]:
+            self._job.unused_outputs.difference_update(remote)
             warn(
                 f"an earlier run has begun a write to {enumerate_files(remote)} with compute=False, and this run has "
                 "not repeated it: check that it is complete"

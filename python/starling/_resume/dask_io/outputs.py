@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import functools
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from starling._dask_compat import partitioned_writes
-from starling._resume.dask_io.location import Location, hidden_name, submission
+from starling._resume.dask_io.location import Location, submission
 
 
 class Files:
@@ -16,8 +15,6 @@ class Files:
 
     def __init__(self, folder: Location, names: Sequence[str], is_verifiable: bool = True) -> None:
         self.folder, self.names, self.is_verifiable = folder, list(names), is_verifiable
-        self.hidden_names: list[str] = []
-        """Those that `is_intact` has found under their hidden names. They must be restored if the task is skipped."""
 
     @property
     def name(self) -> str:
@@ -33,15 +30,16 @@ class Files:
     def after(self, state: Any) -> Any:
         stamps = self.folder.sync_and_stamp(self.names) if self.is_verifiable else None
         # A missing file was written somewhere else, as by a worker with another working directory.
-        return {"files": stamps} if stamps is not None and all(stamps.values()) else None
+        return {"files": stamps, "url": self.folder.url} if stamps is not None and all(stamps.values()) else None
 
-    def is_intact(self, stamps: Any) -> bool:
-        find = functools.partial(submission.stamps.stamp, self.folder)
-        saved = {name: stamp and tuple(stamp) for name, stamp in stamps["files"].items()}
-        differing = [name for name in saved if find(name) != saved[name]]
-        is_intact = all(find(name) is None and find(hidden_name(name)) == saved[name] for name in differing)
-        self.hidden_names = differing if is_intact else []
-        return is_intact
+    def is_intact(self, stamps: Any, set_aside: Mapping[str, Any]) -> bool:
+        for name, saved in stamps["files"].items():
+            found = submission.stamps.stamp(self.folder, name)
+            if found is None and set_aside:
+                found = set_aside.get(self.folder.join(name).url)
+            if found != (saved and tuple(saved)):
+                return False
+        return True
 
 
 class NumberedFiles(Files):
@@ -85,8 +83,8 @@ class PartitionedFiles(Files):
             return None
         return (stamps := super().after(None)) and {**stamps, "dataset": dataset_id(self.folder)}
 
-    def is_intact(self, stamps: Any) -> bool:
-        is_intact = super().is_intact(stamps)
+    def is_intact(self, stamps: Any, set_aside: Mapping[str, Any]) -> bool:
+        is_intact = super().is_intact(stamps, set_aside)
         self.names = list(stamps["files"]) if is_intact else []
         return is_intact
 

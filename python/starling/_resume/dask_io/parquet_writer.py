@@ -1,14 +1,14 @@
 """Repeats a `to_parquet` without losing its finished files, and without leaving any row twice.
 
 An overwrite keeps the files of earlier runs, and an append gets its earlier offset. The tasks are then skipped one by
-one, if their files are intact. What no task claims is removed before the others run.
+one, if their files are intact. The call's other files are removed before its tasks run, but only those that
+`Ownership` proves to be the job's, unless the call asks to overwrite.
 """
 
 from __future__ import annotations
 
 import base64
 import contextlib
-import dataclasses
 import io
 import json
 import posixpath
@@ -23,10 +23,11 @@ from starling._dask_compat.frames import ArrowDatasetEngine
 from starling._resume.dask_io.location import Location
 from starling._resume.dask_io.outputs import dataset_id
 from starling._resume.dask_io.targets import Mode, Target, WriteCall
-from starling._resume.dask_io.tracker import earlier_manifests
+from starling._resume.dask_io.tracker import earlier_manifests, remove_earlier_manifests
 from starling._resume.dask_io.write_rules import parquet_file_name
 from starling._resume.dask_io.writer_context import WriterContext
-from starling._resume.summary import START_OVER, enumerate_files
+from starling._resume.effects.take_back import OTHER_WRITER
+from starling._resume.summary import START_OVER, enumerate_files, repeated_effects
 from starling.errors import ResumeError
 
 _FIXED_NAMES_MAX: Final = 1000
@@ -41,59 +42,77 @@ def write_parquet(context: WriterContext, write: Callable[..., Any], call: Bound
     fs, (path, *_), *_ = ArrowDatasetEngine.extract_filesystem(stringify_path(arguments["path"]), *options)
     target = context.open_target(Location.of(path, fs))
     if target.call_count == 0 and target.earlier_calls:
-        target.set_leftovers(dict(target.location.walk()))
+        _find_leftovers(context, target, is_observed=type(fs).__module__ == "fsspec.implementations.local")
+    target.is_protected = bool(arguments["append"])
     should_compute, arguments["compute"] = arguments["compute"], False
     begin = _overwrite if arguments["overwrite"] else _append if arguments["append"] else _add_files
     earlier = target.earlier_call
     lazy_write = begin(context, target, lambda: write(*call.args, **call.kwargs), arguments)
     # Otherwise the program may be skipping the calls that have finished.
     if target.is_recreated or (earlier and earlier.has_source(target.earlier_calls[target.call_count - 1].source)):
-        target.hide_leftovers(_files_of(target, target.remaining_calls))
+        target.leftovers.premature = _files_of(target, target.remaining_calls)
     if not should_compute:
         return lazy_write
     result = lazy_write.compute(**(arguments["compute_kwargs"] or {}))
     if not target.remaining_calls:
-        target.remove_leftovers(earlier_manifests(target))
+        remove_earlier_manifests(target)
     fs.invalidate_cache(path)
-    if (record := target.earlier_calls[target.call_count - 1]).mode is Mode.UPDATE:
-        target.amend_call(dataclasses.replace(record, details={**record.details, "is_running": False}))
     return result
+
+
+def _find_leftovers(context: WriterContext, target: Target, is_observed: bool) -> None:
+    files, ownership = dict(target.location.walk()), context.job.files.ownership
+    partitions = _earlier_partitions(context, target)
+    own = {}
+    for name in _named_by(files, target.earlier_calls):
+        # Other jobs use the same names in other partitions.
+        is_expected = "=" not in name.partition("/")[0] or posixpath.dirname(name) in partitions
+        if ownership.owns(target.location.join(name), files[name], is_expected, is_observed):
+            own[name] = files[name]
+    target.leftovers.reset(own)
 
 
 def _overwrite(context: WriterContext, target: Target, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
     context.job.files.refuse_replacing_input(target)
+    target.leftovers.is_overwritten = True
     if not target.can_keep_files:
         target.forget_remaining_calls()
-        target.set_leftovers({})
+        target.leftovers.reset({})
         return _record(target, write(), WriteCall(Mode.REPLACE), (), ())
     arguments["overwrite"] = False
-    later_files = _files_of(target, target.earlier_calls[1:])
-    return _record(target, write(), WriteCall(Mode.REPLACE), (), target.leftovers.keys() - later_files)
+    own = target.leftovers.stamps.keys()
+    target.location.remove_files([name for name, _ in target.location.walk() if name not in own])
+    return _record(target, write(), WriteCall(Mode.REPLACE), (), own - _files_of(target, target.earlier_calls[1:]))
 
 
 def _append(context: WriterContext, target: Target, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
     context.job.files.refuse_unknown_append(target)
     earlier, source = target.earlier_call, None if target.is_recreated else context.fingerprint([arguments["df"]])
     files = dict(target.location.walk())
-    remaining = _files_of(target, target.remaining_calls)
-    added = {name for name in remaining if name in target.hidden or files.get(name) == target.leftovers[name]}
+    leftovers = target.leftovers.stamps
+    # A leftover that is not in the listing is set aside.
+    added = {name for name in _files_of(target, target.remaining_calls) if files.get(name) in (None, leftovers[name])}
     context.job.files.refuse_reading(target, added if target.call_count == 0 else ())
     base = files.keys() - added
     offset = sum(not any(part.startswith((".", "_")) for part in name.split("/")) for name in base)
-    is_repeated = earlier is not None and earlier.mode is Mode.APPEND and earlier.details["offset"] == offset
-    if earlier is not None and is_repeated and (target.is_recreated or earlier.has_source(source)):
-        details = earlier.details
-        arguments.update(append=False, write_metadata_file=details["writes_metadata"])
-        metadata = _earlier_metadata(target, earlier)
-        lazy_write = _with_parameters(write(), append=True, offset=offset, fmd=metadata)
-        return _record(target, lazy_write, WriteCall(Mode.APPEND, source, details), base, _own_files(target))
+    if earlier is not None and earlier.mode is Mode.APPEND:
+        details, has_same_base = earlier.details, earlier.details["offset"] == offset
+        if has_same_base if target.is_recreated else earlier.has_source(source):
+            taken = _named_by(base, target.remaining_calls)
+            _check_other_writers(context, target, taken, has_same_base or not added)
+            if has_same_base or added:
+                arguments.update(append=False, write_metadata_file=details["writes_metadata"])
+                metadata = _earlier_metadata(target, earlier)
+                lazy_write = _with_parameters(write(), append=True, offset=details["offset"], fmd=metadata)
+                lazy_write = _avoid_names(context, lazy_write, taken, details["names"])
+                return _record(target, lazy_write, WriteCall(Mode.APPEND, source, details), base, _own_files(target))
     if added and not target.is_recreated:
         raise ResumeError(
             f"an earlier run has written to {target.url}, and this run would append other data or at another place: "
             f"remove {enumerate_files(added)}, and any `_metadata` that lists them, {START_OVER}"
         )
-    target.remove_leftovers(added)
-    lazy_write = write()
+    target.leftovers.remove(added)
+    lazy_write = _avoid_names(context, write(), base if context.job.is_resuming else (), ())
     operand = lazy_write.expr.operand
     details = {"offset": operand("offset"), "writes_metadata": bool(operand("write_metadata_file"))}
     previous = target.earlier_calls[target.call_count - 1].details if target.call_count else {}
@@ -101,6 +120,34 @@ def _append(context: WriterContext, target: Target, write: Callable[[], Any], ar
         content = operand("fmd") is not None and target.location.join("_metadata").read()
         details["metadata"] = base64.b64encode(content or b"").decode()
     return _record(target, lazy_write, WriteCall(Mode.APPEND, source, details), base, ())
+
+
+def _check_other_writers(context: WriterContext, target: Target, taken: Iterable[str], has_same_base: bool) -> None:
+    """Takes the foreign files with the names of this job's. One that the job has written may still have its rows."""
+    files = map(target.location.join, taken)
+    changed = [file.url for file in files if context.job.files.ownership.has_written(file)]
+    if changed and not context.job.options.resume_anyway:
+        raise repeated_effects(changed, OTHER_WRITER)
+    if not has_same_base and target.remaining_calls[0].details["writes_metadata"]:
+        own = enumerate_files(_files_of(target, target.remaining_calls))
+        raise ResumeError(
+            f"an earlier run has appended to {target.url}, and something else has changed it since, which its "
+            f"`_metadata` would lose: remove {own}, and that file if it lists them, and run the program again"
+        )
+
+
+def _avoid_names(context: WriterContext, lazy_write: Any, foreign: Collection[str], earlier: Sequence[str]) -> Any:
+    """Dask numbers appended files by counting, so another job may have taken the names that this one has not written.
+    Those get the id of the job, and keep it in later runs."""
+    mark = f"-{context.job.folder.location[-8:]}"
+    taken = {name.replace(mark, "") for name in earlier if mark in name}
+    for file in foreign:
+        taken.update(_suffixes(file))
+    if not taken or taken.isdisjoint(names := _file_names(lazy_write)):
+        return lazy_write
+    names = [mark.join(posixpath.splitext(name)) if name in taken else name for name in names]
+    table = dict(enumerate(names, lazy_write.expr.operand("offset")))
+    return _with_parameters(lazy_write, name_function=table.__getitem__)
 
 
 def _earlier_metadata(target: Target, earlier: WriteCall) -> Any:
@@ -115,22 +162,11 @@ def _earlier_metadata(target: Target, earlier: WriteCall) -> Any:
 def _add_files(context: WriterContext, target: Target, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
     """Without `overwrite`, other jobs may write to the same folder, and the program may skip finished calls."""
     earlier, source = target.earlier_call, None if target.is_recreated else context.fingerprint([arguments["df"]])
-    own = _own_files(target)
-    if earlier is not None and not target.is_recreated:
-        # Other jobs use the same names in other partitions.
-        folders = _earlier_partitions(context, target)
-        own = {name for name in own if name in earlier.details["names"] or posixpath.dirname(name) in folders}
+    # The files of other data stay, unless the tasks write over them.
+    is_repeated = target.is_recreated or (earlier is not None and earlier.has_source(source))
+    own = _own_files(target) if is_repeated else set()
     base = dict(target.location.walk()).keys() - own - _files_of(target, target.remaining_calls[1:])
-    lazy_write = write()
-    is_repeated = (
-        earlier is None or target.is_recreated or earlier.has_source(source) or earlier.details.get("is_running")
-    )
-    if not is_repeated and (stale := own - set(_file_names(lazy_write))):
-        raise ResumeError(
-            f"an earlier run has written other data to {target.url}, which this run would leave beside its own: "
-            f"remove {enumerate_files(stale)}, or pass overwrite=True. To keep them, use --start-over (start_over=True)"
-        )
-    return _record(target, lazy_write, WriteCall(Mode.UPDATE, source, {"is_running": True}), base, own)
+    return _record(target, write(), WriteCall(Mode.UPDATE, source), base, own)
 
 
 def _record(target: Target, lazy_write: Any, call: WriteCall, base: Collection[str], own: Collection[str]) -> Any:
@@ -141,7 +177,7 @@ def _record(target: Target, lazy_write: Any, call: WriteCall, base: Collection[s
         # A name may contain the time or a random number.
         lazy_write = _with_parameters(lazy_write, name_function=dict(enumerate(names, offset)).__getitem__)
     target.expiring |= set(reusable := _matching(own, names))
-    target.remove_leftovers(set(own) - reusable)
+    target.leftovers.remove(set(own) - reusable)
     details = {
         **call.details,
         "names": names,
@@ -170,15 +206,23 @@ def _own_files(target: Target) -> set[str]:
 
 
 def _files_of(target: Target, calls: Sequence[WriteCall]) -> set[str]:
-    """The leftovers that have the names of these calls, and did not exist before them."""
+    """The leftovers of these calls."""
+    return _named_by(target.leftovers.stamps, calls)
+
+
+def _named_by(files: Iterable[str], calls: Sequence[WriteCall]) -> set[str]:
+    """The files that have the names of these calls, and did not exist before them."""
     if not calls:
         return set()
     first_call: dict[str, int] = {}
     for number, call in reversed(list(enumerate(calls))):
         first_call.update(dict.fromkeys(call.details.get("names", ()), number))
     bases = [set(call.details.get("base", ())) for call in calls]
-    numbers = ((file, first_call.get(name)) for file in target.leftovers for name in _suffixes(file))
-    return {file for file, number in numbers if number is not None and file not in bases[number]}
+    found = set()
+    for file in files:
+        if any(name in first_call and file not in bases[first_call[name]] for name in _suffixes(file)):
+            found.add(file)
+    return found
 
 
 def _matching(files: Iterable[str], names: Iterable[str]) -> set[str]:

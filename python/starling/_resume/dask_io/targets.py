@@ -12,7 +12,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from starling._resume import target_notes
-from starling._resume.dask_io.location import Location, Stamp, StampCache, hidden_name, visible_name
+from starling._resume.dask_io.leftovers import Leftovers
+from starling._resume.dask_io.location import Location, Stamp
 from starling._resume.summary import warn
 
 if TYPE_CHECKING:
@@ -56,10 +57,10 @@ class Target:
         """True once this run has replaced the target, which then no longer depends on its state before the job."""
         self.is_truncated = False
         """The same for a file or table whose writer has no calls to record."""
-        self.leftovers: dict[str, Stamp] = {}
-        """Files of earlier runs that no write of this run has claimed yet."""
-        self.hidden: set[str] = set()
-        """The leftovers that have their hidden names, since an unbroken run would not have written them yet."""
+        self.leftovers = Leftovers(job, location)
+        self.is_protected = False
+        """True if the call would never write over a file, so that a task which runs again must leave a copy."""
+        self.is_in_call = False
         self.expiring: set[str] = set()
         """The leftovers that are removed unless the next graph that writes to the target claims them."""
         self.pending_call: Callable[[], None] | None = None
@@ -68,7 +69,7 @@ class Target:
         self._running_call: int | None = None
         """The number of the call that a run has begun, and not seen return."""
         self._job, self._note_count, self._is_durable, self._has_warned = job, 0, True, False
-        self._name = hashlib.sha256(self.url.encode(errors="surrogatepass")).hexdigest()[:32]
+        self._name = _find_log_name(job, self.url)
         while (note := job.read_note(f"target-{self._name}-{self._note_count}")) is not None:
             self._apply(json.loads(zlib.decompress(note)))
             self._note_count += 1
@@ -154,46 +155,21 @@ class Target:
         if new := set(names) - self.earlier_files:
             self._log(files=sorted(new))
 
-    def set_leftovers(self, files: Mapping[str, Stamp]) -> None:
-        """Takes a listing, in which an earlier run may have hidden some files."""
-        hidden = {visible_name(name): stamp for name, stamp in files.items() if visible_name(name) != name}
-        visible = {name: stamp for name, stamp in files.items() if visible_name(name) == name}
-        self.location.remove_files(map(hidden_name, hidden.keys() & visible.keys()))
-        self.leftovers, self.hidden = {**hidden, **visible}, hidden.keys() - visible.keys()
-
-    def hide_leftovers(self, names: Iterable[str]) -> None:
-        """For those of later writes: the program may read the target before these, by means that cannot be seen."""
-        stamps = {name: self.leftovers[name] for name in names if name not in self.hidden}
-        cache = StampCache()
-        unchanged = [name for name, stamp in stamps.items() if cache.stamp(self.location, name) == stamp]
-        self.location.move_files({name: hidden_name(name) for name in unchanged})
-        self.hidden.update(unchanged)
-        for name in stamps.keys() - self.hidden:
-            del self.leftovers[name]
-
-    def restore_leftovers(self, names: Iterable[str]) -> None:
-        """Gives hidden files their names back, unless something has written them again."""
-        missing = (name for name in names if self.location.join(name).stamp() is None)
-        new_names = {hidden_name(name): name for name in missing if self.location.join(hidden_name(name)).stamp()}
-        self.location.move_files(new_names)
-
-    def remove_hidden(self, names: Iterable[str]) -> None:
-        """Removes the hidden leftovers of these names."""
-        hidden = self.hidden.intersection(names)
-        self.location.remove_files(map(hidden_name, hidden))
-        self.hidden -= hidden
-        for name in hidden:
-            self.leftovers.pop(name, None)
-
-    def remove_leftovers(self, names: Iterable[str]) -> None:
-        """Removes those of these files that are leftovers, unless something has written them again."""
-        self.remove_hidden(names := list(names))
-        stamps = {name: self.leftovers.pop(name) for name in names if name in self.leftovers}
-        self.location.remove_files(name for name, stamp in stamps.items() if self.location.join(name).stamp() == stamp)
+    def find_foreign(self, files: Mapping[str, Stamp], is_observed: bool = True) -> set[str]:
+        """Those that are not as this job has left them, among files whose names it has meant to write."""
+        owns = self._job.files.ownership.owns
+        return {name for name in files if not owns(self.location.join(name), files[name], is_observed=is_observed)}
 
     def set_flags(self, *flags: str) -> None:
         if new := set(flags) - self.flags:
             self._log(flags=sorted(new))
+
+
+def _find_log_name(job: JournalRun, url: str) -> str:
+    """A target keeps its log if the project is copied or moved."""
+    urls = dict.fromkeys([url, *(run.relocation.earlier_path(url) for run in job.contents.runs.values())])
+    names = [hashlib.sha256(each.encode(errors="surrogatepass")).hexdigest()[:32] for each in urls]
+    return next((name for name in names if job.read_note(f"target-{name}-0") is not None), names[0])
 
 
 class Targets(dict[str, Target]):

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import collections
+import contextlib
+import functools
 import posixpath
+import sys
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from starling._resume.dask_io import location, read_rules, write_rules
-from starling._resume.dask_io.location import Location, Stamp, hidden_name, submission
+from starling._resume.dask_io.location import Location, Stamp, submission
 from starling._resume.dask_io.omitted_calls import OmittedCalls
 from starling._resume.dask_io.outputs import (
     NO_RECORD,
@@ -18,9 +21,14 @@ from starling._resume.dask_io.outputs import (
     ZarrChunks,
     dataset_id,
 )
+from starling._resume.dask_io.ownership import Ownership
 from starling._resume.dask_io.targets import Target, Targets
+from starling._resume.effects import recovery
 from starling._resume.fingerprints import rules
-from starling._resume.summary import START_OVER, enumerate_files, overwritten_inputs, warn
+from starling._resume.journal.folder import LocalFolder
+from starling._resume.observing import stamps
+from starling._resume.observing.callers import Caller, Origin
+from starling._resume.summary import START_OVER, overwritten_inputs
 from starling.errors import ResumeError
 
 if TYPE_CHECKING:
@@ -28,6 +36,8 @@ if TYPE_CHECKING:
 
 _OVERWRITES_INPUT: Final = "overwrites input"
 _MANIFEST_FOLDER: Final = "manifests in "
+_NATIVE_READERS: Final = ("duckdb", "polars", "tensorstore", "zarrs", "osgeo", "obstore")
+"""They read Parquet or Zarr in the client without being observed."""
 
 
 class FileTracker:
@@ -39,6 +49,9 @@ class FileTracker:
         rules.OBSTACLES.update(read_rules.OBSTACLES)
         self._job, self.targets = job, Targets(job)
         self.omitted_calls = OmittedCalls(job, self.targets)
+        self.ownership = Ownership(job)
+        self.set_aside: dict[str, Stamp] = {}
+        """The stamps of the leftovers that are not in their places, by their URLs."""
         self.last_input = ""
         """The file that was stamped last."""
         self._read_urls: set[str] = set()
@@ -50,6 +63,7 @@ class FileTracker:
         """The stamps of files that a task will read."""
         names, url = list(names), folder.url.rstrip("/")
         self._read_urls.update(f"{url}/{name}" for name in names)
+        self._prepare_read(url)
         self.last_input = f"{url}/{names[0]}" if len(names) == 1 else url
         return [submission.stamps.stamp(folder, name) for name in names]
 
@@ -57,7 +71,7 @@ class FileTracker:
         """Takes the outputs of a graph's tasks before any is submitted. Records them, and removes the files of earlier
         runs that would be in their way."""
         self.omitted_calls.check_reads(self._read_urls)
-        _restore_hidden(skipped)
+        self.ownership.end_client_writes()
         chunks: dict[Target, list[str]] = collections.defaultdict(list)
         for outputs, is_skipped in ((skipped, True), (running, False)):
             for files in (it for it in outputs if isinstance(it, Files) and it is not NO_RECORD):
@@ -74,18 +88,69 @@ class FileTracker:
                         if files.manifest_folder is not None:
                             target.set_flags(_MANIFEST_FOLDER + posixpath.join(prefix, files.manifest_folder))
                     chunks[target] += names if isinstance(files, ZarrChunks) else ()
-                    if not (is_skipped or files.is_verifiable):
-                        target.remove_leftovers(names)
-                    if is_skipped:
-                        target.hidden.difference_update(posixpath.join(prefix, name) for name in files.hidden_names)
-                    target.remove_hidden(names)
-                    for name in names:
-                        target.leftovers.pop(name, None)
+                    if not is_skipped and (target.is_protected or not files.is_verifiable):
+                        target.leftovers.remove(names)
+                    target.leftovers.claim(names)
         for target, names in chunks.items():
             target.record_pending_call()
             target.record_files(names)
-            target.remove_leftovers(target.expiring)
+            target.leftovers.remove(target.expiring)
             target.expiring = set()
+
+    def claim(self, paths: Iterable[str]) -> None:
+        """Takes the outputs of a skipped task of the user, which may have written a region of a Zarr store."""
+        for path in paths if self.targets else ():
+            for target, name in self.targets.containing(path):
+                target.leftovers.claim([name])
+
+    # Reads between two writes to a target.
+
+    def note_script_access(self, caller: Caller, action: str, name: str, details: Sequence[object]) -> None:
+        if action == "read":
+            kind, path = stamps.split(name)
+            if kind in stamps.PATH_KINDS:
+                self.omitted_calls.note_script_read(path)
+                # A test whether the target itself exists tells nothing about its files.
+                if not (kind == stamps.EXISTENCE and caller.owner is Origin.USER and path in self.targets):
+                    self._prepare_read(path)
+        elif action == "escape" and caller.owner is Origin.USER:
+            self.prepare_unknown_reads()
+        elif action == "move" and any(self.targets.containing(str(details[0]))):
+            self.ownership.record(str(details[0]), stamps.status(name))
+        elif action == "write" and not name.endswith(".partial") and any(self.targets.containing(name)):
+            self.ownership.begin_client_write(name)
+
+    def _prepare_read(self, url: str) -> None:
+        targets = [target for target, _ in self.targets.containing(url)]
+        if not any(target.is_in_call for target in targets):
+            for target in targets:
+                target.leftovers.set_aside_premature()
+
+    def prepare_unknown_reads(self) -> None:
+        """Called before tasks or a subprocess run that may read any target."""
+        for target in list(self.targets.values()):
+            if target.leftovers.premature and not target.is_in_call:
+                target.leftovers.set_aside_premature()
+
+    def prepare_unobserved_reads(self, target: Target) -> None:
+        """Called after a write. A later read may give no warning: in an object store, in native code, or in a task."""
+        if not target.leftovers.premature:
+            return
+        has_native_reader = any(name in sys.modules for name in _NATIVE_READERS)
+        if target.location.fs is not None or has_native_reader or target.url in self._folders_that_tasks_read:
+            target.leftovers.set_aside_premature()
+
+    @functools.cached_property
+    def _folders_that_tasks_read(self) -> set[str]:
+        folders: set[str] = set()
+        for key, _ in self._job.contents.inputs():
+            kind, path = stamps.split(key)
+            while kind in (stamps.CONTENTS, stamps.TREE, stamps.LISTING) and path not in folders:
+                folders.add(path)
+                path = posixpath.dirname(path)
+        return folders
+
+    # Refusals.
 
     def _check_in_place_write(self, files: Files) -> None:
         url = files.folder.url.rstrip("/")
@@ -113,7 +178,9 @@ class FileTracker:
                 f"remove any rows that it has added, {START_OVER}"
             )
 
-    def _warn_of_stale_files(self) -> None:
+    # The end of the run.
+
+    def _list_stale_files(self) -> None:
         """They are not removed, since the program may have skipped the calls that wrote them."""
         folders = {dataset_id(folder): (folder, names) for folder, names in self._numbered_files.values()}
         stale: set[str] = set()
@@ -122,39 +189,42 @@ class FileTracker:
                 folder, names = folders[write["folder"]]
                 files = [(folder.join(name), stamp) for name, stamp in write["files"].items() if name not in names]
                 stale.update(file.url for file, stamp in files if file.stamp() == tuple(stamp))
-        if stale:
-            warn(
-                f"only an earlier run has written {enumerate_files(stale)}: "
-                "remove these if the number of partitions has changed, since their rows are then repeated or outdated"
-            )
+        self._job.unused_outputs |= stale
 
     def finish(self) -> None:
-        """Removes what earlier runs have written, and this one has not, from the targets that the job has replaced."""
+        """Removes the leftovers from the targets that the program has asked to overwrite, and lists the others."""
         self.omitted_calls.check_finish()
-        self._warn_of_stale_files()
+        self._list_stale_files()
         for target in list(self.targets.values()):
-            target.remove_leftovers(earlier_manifests(target))
-            if target.is_recreated:
-                # No graph has claimed these, so another scheduler of Dask may have written them.
-                target.remove_leftovers(target.leftovers.keys() - target.expiring)
+            leftovers = target.leftovers
+            remove_earlier_manifests(target)
+            leftovers.put_back()
+            # No graph has claimed those that expire, so another scheduler of Dask may have written them.
+            unused = leftovers.stamps.keys() - target.expiring
+            if leftovers.is_overwritten:
+                leftovers.remove(unused)
             else:
-                # The program has skipped the calls that wrote these.
-                target.restore_leftovers(target.hidden - target.expiring)
-            target.remove_hidden(target.hidden)
+                self._job.unused_outputs.update(target.location.join(name).url for name in leftovers.unchanged(unused))
 
-
-def _restore_hidden(skipped: Sequence[Any]) -> None:
-    folders: dict[str, tuple[Location, dict[str, str]]] = {}
-    for files in (it for it in skipped if isinstance(it, Files) and it.hidden_names):
-        _, new_names = folders.setdefault(files.folder.url, (files.folder, {}))
-        new_names.update((hidden_name(name), name) for name in files.hidden_names)
-    for folder, new_names in folders.values():
-        folder.move_files(new_names)
+    def close(self) -> None:
+        self.ownership.end_client_writes()
+        for target in list(self.targets.values()):
+            # The next run tries again.
+            with contextlib.suppress(OSError):
+                target.leftovers.put_back()
+        if isinstance(self._job.folder, LocalFolder):
+            recovery.remove_empty_folders(self._job.folder.path(recovery.ASIDE_FOLDER))
 
 
 def earlier_manifests(target: Target) -> list[str]:
-    """The leftovers in which the tasks of an unfinished `to_parquet(partition_on=...)` have listed their files."""
-    folders = {
-        flag.removeprefix(_MANIFEST_FOLDER) for flag in target.earlier_flags if flag.startswith(_MANIFEST_FOLDER)
-    }
-    return [name for name in target.leftovers if posixpath.dirname(name) in folders] if folders else []
+    """The files in which the tasks of an unfinished `to_parquet(partition_on=...)` have listed their outputs."""
+    names = []
+    for flag in target.earlier_flags:
+        if flag.startswith(_MANIFEST_FOLDER):
+            folder = flag.removeprefix(_MANIFEST_FOLDER)
+            names += [f"{folder}/{name}" for name, _ in target.location.join(folder).walk()]
+    return names
+
+
+def remove_earlier_manifests(target: Target) -> None:
+    target.location.remove_files(earlier_manifests(target))

@@ -25,17 +25,27 @@ class WriterContext(NamedTuple):
         """Calls the wrapper of a writer, and records that the write has ended."""
         counts = {target: target.call_count for target in list(self.job.files.targets.values())}
         is_lazy = not call.arguments.get("compute", True)
-        result = wrapper(self, write, call)
+        self.job.policy.check_files()
+        try:
+            result = wrapper(self, write, call)
+        finally:
+            self.job.files.ownership.end_client_writes()
+            for target in list(self.job.files.targets.values()):
+                target.is_in_call = False
         for target in list(self.job.files.targets.values()):
             if target.call_count != counts.get(target, 0):
                 target.set_flags(*[IS_LAZY] * is_lazy)
                 target.end_call()
+                self.job.files.prepare_unobserved_reads(target)
         return result
 
     def open_target(self, location: Location) -> Target:
         """For a writer whose calls are recorded."""
         target = self.job.files.targets.open(location)
         self.job.files.omitted_calls.check_call(target)
+        target.is_in_call = True
+        if target.call_count == 0 and target.earlier_calls and location.fs is not None:
+            target.leftovers.unhide()
         return target
 
     def hash(self, values: Sequence[Any]) -> str | None:

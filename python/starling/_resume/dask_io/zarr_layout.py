@@ -101,21 +101,24 @@ def select_chunks(array: Any, index: Any) -> Chunks | None:
 
 def read_shape(array: Location) -> list[int] | None:
     """None if there is no array."""
-    found = _read_array_metadata(array)
-    return found and found[1]["shape"]
+    try:
+        shape: list[int] = json.loads(read_array_metadata(array)[1])["shape"]
+    except FileNotFoundError:
+        return None
+    return shape
 
 
-def write_shape(array: Location, shape: list[int]) -> None:
+def write_shape(file: Location, metadata: bytes, shape: list[int]) -> None:
     """Resizes an array. Unlike Zarr, this keeps the chunks that fall outside."""
-    if found := _read_array_metadata(array):
-        found[0].write(json.dumps({**found[1], "shape": shape}, indent=2).encode())
+    file.write(json.dumps({**json.loads(metadata), "shape": shape}, indent=2).encode())
 
 
-def _read_array_metadata(array: Location) -> tuple[Location, dict[str, Any]] | None:
+def read_array_metadata(array: Location) -> tuple[Location, bytes]:
+    """The file, and its contents."""
     for file in map(array.join, ("zarr.json", ".zarray")):
-        if (content := file.read()) and "shape" in (metadata := json.loads(content)):
-            return file, metadata
-    return None
+        if (content := file.read()) and "shape" in json.loads(content):
+            return file, content
+    raise FileNotFoundError(array.url)
 
 
 def _locate_obstore(store: Any, is_read_only: bool) -> Location | None:

@@ -6,7 +6,9 @@ tasks are then skipped one by one, if their chunks are intact. So nothing here c
 
 from __future__ import annotations
 
+import io
 import json
+import posixpath
 import shlex
 import warnings
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -14,10 +16,12 @@ from inspect import BoundArguments
 from typing import Any, Final
 
 from starling._resume.dask_io import zarr_layout
-from starling._resume.dask_io.location import Location, visible_name
+from starling._resume.dask_io.location import Location, Stamp
 from starling._resume.dask_io.targets import Mode, Target, WriteCall
 from starling._resume.dask_io.writer_context import WriterContext
-from starling._resume.summary import START_OVER, enumerate_files
+from starling._resume.effects.take_back import OTHER_WRITER
+from starling._resume.observing import stamps
+from starling._resume.summary import START_OVER, enumerate_files, repeated_effects
 from starling.errors import ResumeError
 
 _LAYOUT_OPTIONS: Final = ("encoding", "zarr_format", "zarr_version", "write_empty_chunks", "align_chunks")
@@ -48,9 +52,7 @@ def write_dataset(context: WriterContext, write: Callable[..., Any], call: Bound
             # The client writes these again, in chunks whose shape Zarr may choose differently.
             flags = (flag for flag in target.earlier_flags if flag.startswith(_WRITTEN_BY_CLIENT))
             names = {*eager, *(flag.removeprefix(_WRITTEN_BY_CLIENT) for flag in flags)}
-            target.remove_leftovers(name for name in target.leftovers if name.partition("/")[0] in names)
-            for name in names:
-                target.location.join(name).remove_folder()
+            _remove_variables(target, names)
     elif mode in ("a", "a-"):
         _begin_update(context, target, layout, dataset, append_dim)
     if (target.is_recreated or target.pending_call) and arguments["region"] is None:
@@ -87,8 +89,8 @@ def _write(target: Target, write: Callable[..., Any], call: BoundArguments) -> A
         target.record_pending_call()
     finally:
         target.pending_call = None
-    if target.is_recreated and len(target.leftovers) > len(target.hidden):
-        target.hide_leftovers(target.leftovers)
+    if target.is_recreated:
+        target.leftovers.premature = set(target.leftovers.stamps)
     return result
 
 
@@ -105,30 +107,31 @@ def _begin_creation(
     has no `variables`."""
     folder, call = target.location, WriteCall(Mode.REPLACE, details={"layout": layout})
     is_repeated = target.call_count == 0 and target.earlier_calls and target.earlier_calls[0].mode is Mode.REPLACE
-    files = dict(folder.walk()) if is_repeated else {}
+    files = {name: stamp for name, stamp in folder.walk() if overwrites or not _is_stray(name)} if is_repeated else {}
     if is_repeated:
         context.job.files.refuse_replacing_input(target)
     if not overwrites and (foreign := _find_foreign(context, target, files, variables)):
         raise ResumeError(
-            f"an earlier run has created {target.url}, and something else has added {enumerate_files(foreign)} since. "
-            'to_zarr does not overwrite in this mode: move that away, or pass mode="w"'
+            f"an earlier run has created {target.url}, and something else has added or changed "
+            f"{enumerate_files(foreign)} since. to_zarr does not overwrite in this mode: "
+            'move the store away, or pass mode="w"'
         )
+    leftovers = target.leftovers
+    leftovers.is_overwritten, target.is_protected = overwrites, not overwrites
     if target.can_keep_files and target.earlier_call == call and layout is not None and zarr_layout.is_supported():
-        chunks = {name: it for name, it in files.items() if visible_name(name) in target.earlier_files}
-        _remove_metadata(folder, files)
-        # An unbroken run would not find these either.
-        folder.remove_files(files.keys() - chunks.keys())
-        target.set_leftovers(chunks)
+        chunks = {name: stamp for name, stamp in files.items() if _is_finished_chunk(context, target, name, stamp)}
+        _ignore_missing_metadata()
+        leftovers.take_back(files.keys() - chunks.keys())
+        leftovers.reset(chunks)
         target.record_call(call)
         return True
-    target.set_leftovers({})
+    leftovers.reset({})
     if overwrites:
         # A record must not exist while the old chunks do, or a later run would keep them.
         target.forget_remaining_calls()
         target.pending_call = lambda: target.record_call(call)
         return False
-    if is_repeated:
-        folder.remove_folder()
+    leftovers.take_back(files)
     # Otherwise the writer refuses the store, and it is not this job's.
     if next(folder.walk(), None) is None:
         target.forget_remaining_calls()
@@ -136,28 +139,40 @@ def _begin_creation(
     return False
 
 
+def _is_finished_chunk(context: WriterContext, target: Target, name: str, stamp: Stamp) -> bool:
+    file = target.location.join(name)
+    is_of_task = name in target.earlier_files or file.url in context.job.effects.files
+    return is_of_task and not zarr_layout.is_metadata(name) and context.job.files.ownership.has_finished(file, stamp)
+
+
+def _remove_variables(target: Target, names: Collection[str]) -> None:
+    target.leftovers.remove([file for file in target.leftovers.stamps if file.partition("/")[0] in names])
+
+
 def _find_foreign(
-    context: WriterContext, target: Target, files: Iterable[str], variables: Collection[str] | None
+    context: WriterContext, target: Target, files: Mapping[str, Stamp], variables: Collection[str] | None
 ) -> set[str]:
-    """The members of a store that, by the journal, this job has not written."""
+    """The members of a store that are not as this job has left them."""
     own = {flag.removeprefix(_VARIABLE) for flag in target.earlier_flags if flag.startswith(_VARIABLE)}
     # A journal of version 1 lacks the flags.
     own = own or {*(variables or ()), *(name for it in target.earlier_calls for name in it.details.get("new", ()))}
     foreign = set()
-    for name in map(visible_name, files):
+    own.update(name.partition("/")[0] for name in target.earlier_files)
+    for name, stamp in files.items():
         member, *rest = parts = name.split("/")
-        if name in target.earlier_files or member in own or name.endswith(".partial"):
-            continue
-        if not rest and (zarr_layout.is_metadata(name) or name.startswith(".")):
+        if name.endswith(".partial"):
             continue
         groups = (target.location.join("/".join(parts[:count])) for count in range(1, len(parts)))
-        is_in_own_group = any(context.job.files.targets.open(group).earlier_calls for group in groups)
-        is_above_own_group = zarr_layout.is_metadata(name) and any(
-            it.startswith(f"{member}/") for it in target.earlier_files
-        )
-        if not (is_in_own_group or is_above_own_group or target.location.join(name).url in context.job.effects.written):
+        is_expected = member in own or (not rest and zarr_layout.is_metadata(name))
+        is_expected = is_expected or any(context.job.files.targets.open(group).earlier_calls for group in groups)
+        if not context.job.files.ownership.owns(target.location.join(name), stamp, is_expected):
             foreign.add(member if variables is not None else name)
     return foreign
+
+
+def _is_stray(name: str) -> bool:
+    """True for a hidden file that is no part of the store, such as `.DS_Store`."""
+    return posixpath.basename(name).startswith(".") and not zarr_layout.is_metadata(name)
 
 
 def _begin_update(context: WriterContext, target: Target, layout: str | None, dataset: Any, append_dim: Any) -> None:
@@ -172,37 +187,54 @@ def _begin_update(context: WriterContext, target: Target, layout: str | None, da
         source = context.fingerprint([it.data for it in variables if it.chunks is not None], eager)
     if earlier is not None and not target.is_recreated:
         if append_dim is not None:
-            _undo_append(target, earlier, source, _read_shapes(folder, names))
+            _undo_append(context, target, earlier, source, _read_shapes(folder, names))
         for name in set(earlier.details.get("new", ())) & set(names):
-            if earlier.details["layout"] == layout:
-                _remove_metadata(folder.join(name), dict(folder.join(name).walk()))
-            else:
-                folder.join(name).remove_folder()
+            _recreate_variable(target, name, keeps_chunks=earlier.details["layout"] == layout)
         if target.call_count == 0 and earlier.details.get("layout") == layout:
             _hide_later_variables(target, names)
     shapes = _read_shapes(folder, names)
     new = [name for name in names if name not in shapes]
     if target.is_recreated and (earlier is None or earlier.details["layout"] != layout):
-        target.remove_leftovers(name for name in target.leftovers if name.partition("/")[0] in new)
+        _remove_variables(target, new)
     details = {"layout": layout, "new": new, "shapes": shapes, "length": dataset.sizes.get(append_dim, 0)}
     target.record_call(WriteCall(Mode.UPDATE if append_dim is None else Mode.APPEND, source, details))
 
 
+def _files_of_variable(target: Target, name: str) -> dict[str, Stamp]:
+    return {f"{name}/{file}": stamp for file, stamp in target.location.join(name).walk()}
+
+
+def _recreate_variable(target: Target, name: str, keeps_chunks: bool) -> None:
+    """For one that the earlier call has added. If somebody else has touched it, the writer finds it as it is."""
+    target.leftovers.claim([file for file in target.leftovers.stamps if file.startswith(f"{name}/")])
+    files = _files_of_variable(target, name)
+    partial = {file for file in files if file.endswith(".partial")}
+    if target.find_foreign(files) <= partial:
+        _ignore_missing_metadata()
+        target.leftovers.take_back({*filter(zarr_layout.is_metadata, files), *partial} if keeps_chunks else files)
+
+
 def _hide_later_variables(target: Target, names: Iterable[str]) -> None:
-    """Without its metadata, an array does not exist."""
-    later = {name for call in target.remaining_calls[1:] for name in call.details.get("new", ())}.difference(names)
-    files = {f"{name}/{file}": stamp for name in later for file, stamp in target.location.join(name).walk()}
-    target.set_leftovers({name: it for name, it in files.items() if zarr_layout.is_metadata(visible_name(name))})
-    target.hide_leftovers(target.leftovers)
+    """Without its metadata, an array does not exist. The writer lists the arrays, so this cannot wait for a read."""
+    metadata: dict[str, Stamp] = {}
+    for call in target.remaining_calls[1:]:
+        for name in set(call.details.get("new", ())).difference(names):
+            files = _files_of_variable(target, name)
+            if all(file.endswith(".partial") for file in target.find_foreign(files)):
+                metadata.update((file, files[file]) for file in files if zarr_layout.is_metadata(file))
+    if metadata:
+        target.leftovers.reset(metadata)
+        target.leftovers.premature = set(metadata)
+        target.leftovers.set_aside_premature()
 
 
-def _remove_metadata(folder: Location, names: Iterable[str]) -> None:
-    """Also removes the temporary files of interrupted writes."""
+def _ignore_missing_metadata() -> None:
     warnings.filterwarnings("ignore", "Object at .* is not recognized as a component of a Zarr hierarchy")
-    folder.remove_files(name for name in names if zarr_layout.is_metadata(name) or name.endswith(".partial"))
 
 
-def _undo_append(target: Target, earlier: WriteCall, source: str | None, shapes: Mapping[str, list[int]]) -> None:
+def _undo_append(
+    context: WriterContext, target: Target, earlier: WriteCall, source: str | None, shapes: Mapping[str, list[int]]
+) -> None:
     """Gives the arrays the shapes that they had before the earlier call."""
     if earlier.mode is not Mode.APPEND:
         if shapes and (earlier.mode is Mode.REPLACE or earlier.details["new"]):
@@ -224,11 +256,34 @@ def _undo_append(target: Target, earlier: WriteCall, source: str | None, shapes:
             f"an earlier run has appended to {target.url}, and {cause}: "
             f"to undo that append and all later ones, run `{_command_to_resize(target, before)}`, {START_OVER}"
         )
-    if target.location.fs is None:
-        target.location.remove_files([name for name, _ in target.location.walk() if name.endswith(".partial")])
-    for name in before:
-        if now[name] != before[name]:
-            zarr_layout.write_shape(target.location.join(name), before[name])
+    grown = [name for name in before if now[name] != before[name]]
+    _check_appended_files(context, target, grown)
+    for name in grown:
+        file, old_content = zarr_layout.read_array_metadata(target.location.join(name))
+        context.job.copies.add(file.url, io.BytesIO(old_content))
+        zarr_layout.write_shape(file, old_content, before[name])
+        if file.fs is None:
+            context.job.files.ownership.record(file.path, stamps.status(file.path))
+    context.job.copies.report()
+
+
+def _check_appended_files(context: WriterContext, target: Target, variables: Iterable[str]) -> None:
+    """Raises `ResumeError` if appending again would write over what somebody else has written since."""
+    ownership, files = context.job.files.ownership, {}
+    for variable in variables:
+        files.update(_files_of_variable(target, variable))
+    began = min(run.started or run.ended for run in context.job.contents.runs.values())
+    changed = []
+    for name, stamp in files.items():
+        file = target.location.join(name)
+        is_affected = name in target.earlier_files or ownership.has_written(file)
+        # The append may begin in a chunk that is older than the job.
+        if is_affected and not ownership.owns(file, stamp) and (file.modification_time() or 0) > began:
+            changed.append(file.url)
+    if changed and not context.job.options.resume_anyway:
+        raise repeated_effects(changed, OTHER_WRITER)
+    partial = {name: stamp for name, stamp in files.items() if name.endswith(".partial")}
+    target.leftovers.take_back(partial.keys() - target.find_foreign(partial, is_observed=False))
 
 
 def _command_to_resize(target: Target, shapes: Mapping[str, list[int]]) -> str:

@@ -108,8 +108,9 @@ def fingerprint_of(task: Task, facts: Facts) -> bytes:
 class Hasher:
     """It remembers objects by identity, so it must not outlive one submission."""
 
-    def __init__(self, job: JournalRun) -> None:
+    def __init__(self, job: JournalRun, uses_lineages: bool = False) -> None:
         self._job = job
+        self._lineages = job.lineages.of_futures if uses_lineages else {}
         job.files.begin_submission()
         self._known: dict[int, tuple[Any, bytes, Facts]] = {}
         # The depth of each object that is being hashed, and the least depth to which a cycle has led.
@@ -144,7 +145,7 @@ class Hasher:
             elif kind is slice:
                 tokens.append((..., "slice", self._tokens((value.start, value.stop, value.step), facts, depth + 1)))
             elif kind.__name__ == "Future" and _method_for(kind) is Hasher._hash_future:
-                tokens.append(fingerprint_of(value._task, facts))
+                tokens.append(self._identify(value._task, facts))
             else:
                 tokens.append(self._hash(value, facts))
         return tokens
@@ -224,11 +225,15 @@ class Hasher:
         facts.paths[str(value)] = True
         return digest(marshal.dumps(("path", type(value).__name__, str(value)), 2))
 
+    def _identify(self, task: Task, facts: Facts) -> bytes:
+        fingerprint = fingerprint_of(task, facts)
+        return self._lineages.get(fingerprint, fingerprint)
+
     def _hash_future(self, value: Any, facts: Facts) -> bytes:
-        return fingerprint_of(value._task, facts)
+        return self._identify(value._task, facts)
 
     def _hash_future_list(self, value: Any, facts: Facts) -> bytes:
-        return digest(b"".join([b"futures", *(fingerprint_of(task, facts) for task in value.tasks)]))
+        return digest(b"".join([b"futures", *(self._identify(task, facts) for task in value.tasks)]))
 
     def _hash_read_only(self, value: Any, facts: Facts) -> bytes:
         return digest(self.encode([value.value], facts))

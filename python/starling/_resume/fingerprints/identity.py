@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
 
 OPTED_OUT: Final = "a task is annotated with resume=False"
+ALWAYS_RUNS: Final = b" always runs"
+"""A part of the key of a task that is never skipped. That key only finds its effects."""
 
 
 @dataclasses.dataclass(slots=True, eq=False)
@@ -88,7 +90,7 @@ class JournalEntry(NamedTuple):
     """The key of what the task has touched."""
     epoch: int
     effects: Execution | None = None
-    """What must be redone if the task is skipped."""
+    """What the task claims if it is skipped."""
 
     @property
     def value_key(self) -> bytes:
@@ -123,7 +125,7 @@ def encode_save_request(
     job: JournalRun, receipts: bytes, priority: int, files: KnownFiles, is_known_writer: bool
 ) -> bytes | None:
     flags = save_requests.MAY_KEEP_STATE * job.may_keep_state | save_requests.IS_KNOWN_WRITER * is_known_writer
-    if guards := job.undo.guards():
+    if guards := job.is_resuming and job.policy.other_tasks.guards():
         files = files._replace(guards=guards)
     return save_requests.encode(receipts, priority, flags, job.destination, files) if job.is_saving else None
 

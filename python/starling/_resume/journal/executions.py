@@ -5,11 +5,13 @@ from __future__ import annotations
 import base64
 import dataclasses
 import enum
-import json
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from starling._resume.journal.records import NO_KEY, encode_json
+from starling._resume.journal.records import NO_KEY, RECEIPT, encode_json
+
+LIBRARY_FUNCTION: Final = "a library function"
+"""The function of an execution whose first change is not made by the user's code."""
 
 
 class Operation(str, enum.Enum):
@@ -27,7 +29,7 @@ class Operation(str, enum.Enum):
 
 
 class Change(NamedTuple):
-    """What a task is about to do to a path. It is recorded first, so that it can be undone if the task dies."""
+    """What a task is about to do to a path. It is recorded first, so that it can be taken back if the task dies."""
 
     operation: Operation
     path: str
@@ -37,7 +39,7 @@ class Change(NamedTuple):
     data: bytes | None = None
     """The bytes that are appended, or the contents of a small file before a write."""
     number: int = 0
-    """Counts the appends of an execution. For other changes, the permissions of the file."""
+    """Counts the appends of an execution. For a new folder, 1 if it may exist already. Otherwise, the permissions."""
     destination: str = ""
 
     def encode(self) -> bytes:
@@ -48,6 +50,56 @@ class Change(NamedTuple):
         operation, path, before, time, data, number, destination = fields
         data = None if data is None else base64.b64decode(data)
         return cls(Operation(operation), path, before, time, data, number, destination)
+
+
+class Span(NamedTuple):
+    """Bytes that a task appends. A later record with the same number replaces this one."""
+
+    path: str
+    number: int
+    before: str
+    offset: int
+    """The size of the file just before. Another process may have been faster."""
+    length: int
+    time: float
+    head: bytes
+    """All the bytes, or the first ones."""
+    tail: bytes = b""
+    is_measured: bool = False
+    """True if the bytes were taken from the file afterwards, and so may include those of a concurrent writer."""
+    may_grow: bool = False
+
+    def encode(self) -> bytes:
+        return encode_json([field.hex() if isinstance(field, bytes) else field for field in self])
+
+    @classmethod
+    def decode(cls, fields: Sequence[Any]) -> Span:
+        path, number, before, offset, length, time, head, tail, is_measured, may_grow = fields
+        return cls(
+            path, number, before, offset, length, time, bytes.fromhex(head), bytes.fromhex(tail), is_measured, may_grow
+        )
+
+
+class Snapshot(NamedTuple):
+    """The state of a file that is being written."""
+
+    path: str
+    stamp: str
+    """Empty if the write is about to begin."""
+    time: float
+    is_final: bool
+    """True if the file was closed, so that any other stamp is that of another writer."""
+
+
+class TakeBack(NamedTuple):
+    """What these executions have done to a path is no longer there."""
+
+    path: str
+    executions: Sequence[str]
+    """Their ids in hexadecimal."""
+    time: float
+    cuts: Sequence[Sequence[int]] = ()
+    """The start and the end of each range of bytes that was cut out of the file, in order."""
 
 
 @dataclasses.dataclass(eq=False)
@@ -68,6 +120,19 @@ class Execution:
     has_ended: bool = False
     is_reusable: bool = False
     """True if the task has succeeded, and all that it has touched is accounted for."""
+    run: int = 0
+    has_failed: bool = False
+    tasks: dict[bytes, int] = dataclasses.field(default_factory=dict)
+    """The key and the epoch of each of its steps. Starling 0.2 has recorded them only for a reusable execution."""
+    function: str = ""
+    """The name of the user's outermost function, if that is known."""
+
+    @property
+    def is_finished(self) -> bool:
+        return self.has_ended and not self.has_failed
+
+    def add_tasks(self, receipts: str) -> None:
+        self.tasks.update(RECEIPT.iter_unpack(bytes.fromhex(receipts)))
 
     def encode(self, receipts: bytes) -> bytes:
         return encode_json(
@@ -78,6 +143,7 @@ class Execution:
         """Adds the record of the execution's end, which follows those of its changes. Returns its receipts."""
         receipts, state, self.inputs, self.outputs, self.writes, self.change_count = fields
         self.state, self.has_ended = bytes.fromhex(state), True
+        self.add_tasks(receipts)
         self.is_reusable = bool(receipts) and self.change_count == len(self.changes)
         return bytes.fromhex(receipts) if self.is_reusable else b""
 
@@ -94,14 +160,3 @@ class State(NamedTuple):
     @classmethod
     def decode(cls, fields: Sequence[Any]) -> State:
         return cls(bytes.fromhex(fields[0]), fields[1])
-
-
-def load(body: bytes, moved: tuple[str, str] | None) -> Any:
-    """The fields of a record. `moved` has the working directory of its run and that of this run, if they differ."""
-    text = body.decode()
-    if moved is not None:
-        old, new = (json.dumps(folder)[1:-1] for folder in moved)
-        # A path is a whole string, or follows the kind of an input.
-        for start in '":':
-            text = text.replace(f"{start}{old}/", f"{start}{new}/").replace(f'{start}{old}"', f'{start}{new}"')
-    return json.loads(text)

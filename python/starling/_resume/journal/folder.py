@@ -5,10 +5,11 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
+import shutil
 import stat
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import IO, Any, Final
 
 from starling.errors import ResumeError
 
@@ -94,6 +95,14 @@ class LocalFolder:
             if is_durable:
                 os.fsync(file.fileno())
         os.replace(temporary, self.path(name))
+
+    def upload(self, name: str, source: IO[bytes]) -> None:
+        """Writes a file of any size durably, and creates its folders."""
+        os.makedirs(os.path.dirname(self.path(name)), exist_ok=True)
+        with open(self.path(name), "wb") as file:
+            shutil.copyfileobj(source, file)
+            file.flush()
+            os.fsync(file.fileno())
 
     def remove(self, names: Iterable[str]) -> None:
         for name in names:
@@ -183,6 +192,10 @@ class StoreFolder:
     def write(self, name: str, data: bytes, is_durable: bool = True) -> None:
         with self._connect() as (store, prefix):
             store.pipe_file(f"{prefix}/{name}", data)
+
+    def upload(self, name: str, source: IO[bytes]) -> None:
+        with self._connect() as (store, prefix), store.open(f"{prefix}/{name}", "wb") as file:
+            shutil.copyfileobj(source, file)
 
     def remove(self, names: Iterable[str]) -> None:
         # Some stores delete nothing if one of the objects is missing.

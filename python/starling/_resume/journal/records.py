@@ -58,6 +58,19 @@ class Kind(enum.IntEnum):
     """The key is that of the execution."""
     ABSORBED = 11
     """The receipts of tasks that have not run as such, since the client has rewritten them."""
+    BEGINNING = 12
+    """The tasks and the function of an execution, before its first change."""
+    FAILURE = 13
+    """The task of this execution has raised an exception."""
+    SNAPSHOT = 14
+    """The stamp of a file while an execution writes it."""
+    SPAN = 15
+    TAKE_BACK = 16
+    DATASET_FILE = 17
+    """A snapshot of a file that a known writer writes."""
+    LINEAGES = 18
+    """Pairs of a task's key, and the key that it would have had in the first run."""
+    END_OF_RUN = 19
 
 
 def digest(data: bytes) -> bytes:
@@ -105,6 +118,10 @@ def decode(name: str, data: bytes) -> tuple[list[tuple[int, bytes, bytes]], bool
         else:
             is_damaged, at = True, data.find(_MARKER, at + 1)
     return found, is_damaged or at != len(data)
+
+
+def encoded_size(body: bytes) -> int:
+    return _RECORD.size + 1 + KEY_BYTES + len(body)
 
 
 def encode_json(value: Any) -> bytes:

@@ -53,8 +53,9 @@ class Outputs(Protocol):
         """Called after the task, with the result of `before`. Syncs the files, and returns their stamps as a value
         that JSON can hold. `None` or an exception leaves the task without a record."""
 
-    def is_intact(self, stamps: Any) -> bool:
-        """Called in the client of a later run. True if the files still have these stamps."""
+    def is_intact(self, stamps: Any, set_aside: Mapping[str, Any]) -> bool:
+        """Called in the client of a later run. True if the files still have these stamps. `set_aside` has those
+        of the files that can come back, by their URLs."""
 
 
 class KnownFiles(NamedTuple):
@@ -65,7 +66,7 @@ class KnownFiles(NamedTuple):
     outputs: Mapping[bytes, Sequence[Outputs]] = {}
     """By the key of the step."""
     guards: bytes = b""
-    """The `stamps.guard_of` of each file that the task must not change."""
+    """The `stamps.guard_of` of each file that the task must neither append to nor update."""
 
 
 NO_FILES: Final = KnownFiles()

@@ -5,53 +5,63 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
+import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-from starling._resume.journal.executions import Change, Execution, Operation
-from starling._resume.journal.records import KEY_BYTES
+from starling._resume.journal.executions import LIBRARY_FUNCTION, Change, Execution, Operation, Snapshot, Span
+from starling._resume.journal.records import KEY_BYTES, NO_KEY, Kind, encode_json
 from starling._resume.observing import stamps
+from starling._resume.observing.appending import Appender
 from starling._resume.observing.callers import Caller, Origin
 from starling._resume.observing.stamps import FOLDER, MISSING
-from starling._resume.summary import overwritten_inputs
+from starling._resume.summary import effects_of_other_tasks
 
 SUBPROCESS: Final = "a subprocess"
 CONNECTION: Final = "a connection"
 _ENTRIES_MAX: Final = 100_000
-_APPENDED_BYTES_MAX: Final = 1024 * 1024
-"""What a task appends beyond this is not copied to the journal, and so is not undone."""
-_APPENDS_MAX: Final = 1000
+_SNAPSHOTS_MAX: Final = 1000
+"""After so many, a task's single writes are no longer stamped."""
 
 
 class Accesses:
-    """The methods that take a caller are the actions of `observer.report`, and are called before the access."""
+    """The methods that take a caller are the actions of `observer.report`, and are called before the access.
+    Only `stamp` comes after it."""
 
     def __init__(
-        self, log: Callable[[bytes, Change], None], may_keep_state: bool, writer_folders: Sequence[str] | None
+        self,
+        log: Callable[[Kind, bytes, bytes], None],
+        receipts: bytes,
+        may_keep_state: bool,
+        writer_folders: Sequence[str] | None,
     ) -> None:
         self.id, self._log, self._may_keep_state = os.urandom(KEY_BYTES), log, may_keep_state
+        self.lock = threading.RLock()
+        self._receipts = receipts
+        self.has_changes = False
+        self.has_updates = False
+        """True if a change depends on what the file had before, other than by appending."""
         self._writer_folders = None if writer_folders is None else tuple(writer_folders)
         self.obstacle: str | None = None
         """Why the task cannot be accounted for."""
         self.guards = b""
-        """The inputs that an earlier run has overwritten. Changing one raises `ResumeError` in the task."""
+        """The files with effects that this task might repeat. Adding to one raises `ResumeError` in the task."""
         self._inputs: dict[str, str] = {}
         self._kept: set[str] = set()
         # The stamp of each written path before the task's first change.
         self.written: dict[str, str] = {}
         self._temporary: set[str] = set()
         self._moved: list[str] = []
-        # Whether all bytes that the task has appended to each file are in the journal.
-        self._appended: dict[str, bool] = {}
+        self._written_whole: set[str] = set()
+        self._open_for_update: set[str] = set()
+        self._snapshots: dict[str, Snapshot] = {}
+        self._dataset_files: set[str] = set()
+        self._appended: dict[str, Appender] = {}
         self._named: dict[str, tuple[str, bool]] = {}
         self._databases: dict[str, tuple[Caller, dict[str, str]]] = {}
-        self._change_count = self._appended_bytes = self._append_count = 0
+        self._change_count = self._snapshot_count = 0
         self._has_subprocess = False
-
-    @property
-    def has_changes(self) -> bool:
-        return self._change_count > 0
 
     def name_files(self, named: Mapping[str, bool]) -> None:
         """Takes the paths in the task. Native code or a subprocess may read them, or they may be open already."""
@@ -59,7 +69,7 @@ class Accesses:
             path = os.path.abspath(os.path.expanduser(name))
             self._named[path] = stamps.status(path), is_argument
 
-    def _is_known_writer(self, caller: Caller) -> bool:
+    def is_known_writer(self, caller: Caller) -> bool:
         return self._writer_folders is not None and caller.function is None
 
     def _is_own(self, path: str) -> bool:
@@ -73,7 +83,7 @@ class Accesses:
         if kind in stamps.PATH_KINDS:
             if self.written.get(name, FOLDER) != FOLDER or self._is_own(name):
                 return
-            if self._is_known_writer(caller) and name.startswith(self._writer_folders or ()):
+            if self.is_known_writer(caller) and name.startswith(self._writer_folders or ()):
                 return
         if key not in self._inputs:
             if len(self._inputs) >= _ENTRIES_MAX:
@@ -91,8 +101,10 @@ class Accesses:
         return stamps.of_listing(folder, own.keys() - created, created)
 
     def write(self, caller: Caller, path: str, operation: Operation = Operation.WRITE) -> None:
-        if path in self.written or self._is_known_writer(caller):
-            return
+        if self.is_known_writer(caller):
+            return self._begin_dataset_file(path)
+        if path in self.written:
+            return self._reopen(path)
         if len(self.written) >= _ENTRIES_MAX:
             return self.refuse(caller, f"writes more than {_ENTRIES_MAX:,} files")
         if self._is_temporary(path):
@@ -104,65 +116,141 @@ class Accesses:
         before = MISSING if self._is_own(path) else stamps.of_output(path)
         if stamps.size_in(before) < 0 and before not in (MISSING, FOLDER):
             return
-        if self.guards and before != MISSING and stamps.guard_of(path, before) in self.guards:
-            raise overwritten_inputs([path])
+        if operation in (Operation.UPDATE, Operation.REWRITE):
+            self._check_guards(path)
+            self.has_updates |= stamps.size_in(before) > 0
+        else:
+            self._written_whole.add(path)
+        if operation is Operation.UPDATE:
+            self._open_for_update.add(path)
         change = Change(operation, path, before, time.time())
+        if before != MISSING:
+            change = change._replace(number=stat.S_IMODE(os.stat(path).st_mode))
         if 0 <= stamps.size_in(before) <= stamps.SMALL_BYTES_MAX:
-            change = change._replace(data=stamps.read_bytes(path), number=stat.S_IMODE(os.stat(path).st_mode))
+            change = change._replace(data=stamps.read_bytes(path))
         self.written[path] = before
+        self._begin(caller)
         self._record(change)
 
-    remove = write
-
-    def make_folder(self, caller: Caller, path: str) -> None:
-        if self._is_known_writer(caller):
-            return
-        if stamps.status(path) == FOLDER:
-            self.written.setdefault(path, FOLDER)
-        elif stamps.status(os.path.dirname(path)) == FOLDER:
+    def remove(self, caller: Caller, path: str) -> None:
+        if not self.is_known_writer(caller):
             self.write(caller, path)
+
+    def _check_guards(self, path: str) -> None:
+        if self.guards and stamps.guard_of(path, stamps.status(path)) in self.guards:
+            raise effects_of_other_tasks([path])
+
+    def _begin_dataset_file(self, path: str) -> None:
+        # Zarr renames such a file when it is complete.
+        if path not in self._dataset_files and not path.endswith(".partial"):
+            self._dataset_files.add(path)
+            self._log(Kind.DATASET_FILE, NO_KEY, encode_json(Snapshot(path, "", time.time(), False)))
+
+    def stamp(self, caller: Caller, path: str, is_final: bool) -> None:
+        """If the task dies, this tells its version of the file from somebody else's."""
+        if path not in self.written or self._is_temporary(path):
+            return
+        if is_final:
+            self._open_for_update.discard(path)
+        else:
+            self._snapshot_count += 1
+        if is_final or self._snapshot_count <= _SNAPSHOTS_MAX:
+            self._record_snapshot(path, stamps.of_output(path), is_final)
+        else:
+            self._record_snapshot(path, "", False)
+
+    def _reopen(self, path: str) -> None:
+        if path in self._snapshots:
+            self._record_snapshot(path, "", False)
+
+    def stamp_open_files(self) -> None:
+        """For what native code has written so far."""
+        with self.lock:
+            for path in list(self._open_for_update)[:_SNAPSHOTS_MAX]:
+                if (stamp := stamps.of_output(path)) != self.written[path]:
+                    self._record_snapshot(path, stamp, False)
+            for appender in self._appended.values():
+                appender.record_native_writes()
+
+    def _record_snapshot(self, path: str, stamp: str, is_final: bool) -> None:
+        last = self._snapshots.get(path)
+        if last is None or last.stamp != stamp or last.is_final != is_final:
+            self._snapshots[path] = Snapshot(path, stamp, time.time(), is_final)
+            self._log(Kind.SNAPSHOT, self.id, encode_json(self._snapshots[path]))
+
+    def make_folder(self, caller: Caller, path: str, may_exist: bool) -> None:
+        if self.is_known_writer(caller) or path in self.written:
+            return
+        if (before := stamps.status(path)) == FOLDER:
+            self.written[path] = FOLDER
+        elif before == MISSING and stamps.status(os.path.dirname(path)) == FOLDER:
+            self.written[path] = MISSING
+            operation = Operation.TEMPORARY if self._is_temporary(path) else Operation.WRITE
+            self._begin(caller)
+            self._record(Change(operation, path, MISSING, time.time(), number=int(may_exist)))
 
     def make_temporary(self, caller: Caller, path: str) -> None:
         """No other task knows this file or folder, so all that appears in it is this task's."""
         self._temporary.add(path)
 
     def move(self, caller: Caller, source: str, destination: str) -> None:
-        if self._is_known_writer(caller) or (before := stamps.of_output(source)) == MISSING:
+        if self.is_known_writer(caller):
+            return self._begin_dataset_file(destination)
+        if (before := stamps.of_output(source)) == MISSING:
             return
-        below = [os.path.join(it, name) for it, folders, files in os.walk(source) for name in (*folders, *files)]
-        if all(map(self._is_own, (source, *below))):
-            for path in (source, *below):
+        paths = [source]
+        for parent, folders, files in os.walk(source):
+            paths += [os.path.join(parent, name) for name in (*folders, *files)]
+        if all(self._is_own(path) or path in self._written_whole for path in paths):
+            for path in paths:
                 self.write(caller, destination + path[len(source) :])
         else:
             self.read(caller, stamps.TREE + source)
             self._moved.append(destination)
+            self._begin(caller)
             self._record(Change(Operation.MOVE, source, before, time.time(), destination=destination))
 
-    def open_for_appending(self, caller: Caller, path: str) -> None:
-        if path in self.written or self._is_own(path) or self._is_known_writer(caller):
-            return
-        if path not in self._appended and stamps.status(path) == MISSING:
-            self._record_append(path, b"")
-        self._appended[path] = False
+    def open_for_appending(self, caller: Caller, path: str) -> Appender | None:
+        """`None` for a file that the task also writes in another way."""
+        if self.is_known_writer(caller):
+            self._begin_dataset_file(path)
+            return None
+        if path in self.written or self._is_own(path):
+            self._reopen(path)
+            return None
+        if path not in self._appended:
+            if stamps.status(path) == stamps.SPECIAL:
+                return None
+            self._check_guards(path)
+            self._begin(caller)
+            self._appended[path] = Appender(path, self._record)
+        return self._appended[path]
 
-    def append(self, caller: Caller, path: str, data: bytes | None) -> None:
-        """Without `data`, this says that the writes to the file that was just opened will be reported."""
-        if path in self.written or self._is_own(path) or self._is_known_writer(caller):
-            return
-        self._appended_bytes += len(data or b"")
-        self._appended[path] = self._appended_bytes <= _APPENDED_BYTES_MAX and self._append_count < _APPENDS_MAX
-        if data and self._appended[path]:
-            self._record_append(path, data)
+    def append(self, caller: Caller, path: str, data: bytes, descriptor: int) -> None:
+        if data and (appender := self.open_for_appending(caller, path)):
+            appender.write(data, descriptor)
 
-    def _record_append(self, path: str, data: bytes) -> None:
-        self._record(Change(Operation.APPEND, path, stamps.status(path), time.time(), data, self._append_count))
-        self._append_count += 1
+    def append_natively(self, caller: Caller, path: str, descriptor: int | None) -> None:
+        if appender := self.open_for_appending(caller, path):
+            appender.expect_native_writes(descriptor)
 
-    def _record(self, change: Change) -> None:
+    def end_native_appends(self, caller: Caller, path: str) -> None:
+        if path in self._appended:
+            self._appended[path].end_native_writes()
+
+    def _begin(self, caller: Caller) -> None:
+        if not self.has_changes:
+            self.has_changes = True
+            self._log(Kind.BEGINNING, self.id, encode_json([self._receipts.hex(), caller.function or LIBRARY_FUNCTION]))
+
+    def _record(self, entry: Change | Span) -> None:
+        if isinstance(entry, Span):
+            return self._log(Kind.SPAN, self.id, entry.encode())
         self._change_count += 1
-        self._log(self.id, change)
+        self._log(Kind.CHANGE, self.id, entry.encode())
 
     def open_database(self, caller: Caller, path: str) -> None:
+        self._check_guards(path)
         self._databases.setdefault(path, (caller, _stamp_database(path)))
 
     def escape(self, caller: Caller, means: str) -> None:
@@ -172,13 +260,14 @@ class Accesses:
             self._inputs[f"{stamps.UNSEEN}what {_name_of(caller)} does through {means}"] = ""
 
     def refuse(self, caller: Caller, action: str) -> None:
-        if not self._is_known_writer(caller):
+        if not self.is_known_writer(caller):
             self.obstacle = self.obstacle or f"{_name_of(caller)} {action}"
 
     # The end of the task.
 
     def finish(self, syncs: bool) -> tuple[Execution, list[tuple[str, str]]]:
         """Returns the record, and the inputs that the process may have kept."""
+        self._close_files()
         outputs = {path: stamps.of_output(path) for path in (*self.written, *self._moved)}
         for path, before in self.written.items():
             if outputs[path] == before != FOLDER:
@@ -199,15 +288,28 @@ class Accesses:
         kept = [(key, inputs[key]) for key in self._kept if key in inputs and key[2:] not in changed]
         return Execution(inputs=inputs, outputs=outputs, change_count=self._change_count), kept
 
+    def _close_files(self) -> None:
+        with self.lock:
+            self._open_for_update.clear()
+            for appender in self._appended.values():
+                appender.end_native_writes()
+            for path in self._dataset_files:
+                self._log(
+                    Kind.DATASET_FILE, NO_KEY, encode_json(Snapshot(path, stamps.status(path), time.time(), True))
+                )
+
     def _add_unverified_files(self) -> None:
-        for path in (path for path, is_copied in self._appended.items() if not is_copied):
-            self._inputs[stamps.PREFIX + path] = stamps.take(stamps.PREFIX + path)
-            self._inputs[f"{stamps.UNSEEN}whether a task appends to {path} twice"] = ""
+        for path, appender in self._appended.items():
+            # A client of Starling 0.2 ignores spans.
+            if appender.has_spans:
+                self._inputs[stamps.PREFIX + path] = stamps.take(stamps.PREFIX + path)
         for path, (caller, found) in self._databases.items():
             if _stamp_database(path) == found:
                 self._inputs.update(found)
             else:
                 self._inputs[stamps.DATABASE + path] = stamps.status(path)
+                self._begin(caller)
+                self.has_updates = True
                 self.escape(caller, f"the database {path}")
         for path, (before, is_argument) in self._named.items():
             is_observed = stamps.CONTENTS + path in self._inputs or path in self.written or path in self._appended

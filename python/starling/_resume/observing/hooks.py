@@ -1,4 +1,4 @@
-"""Installs the audit hook, and wraps what Python does not audit: `stat`, the environment, and appended bytes."""
+"""Installs the audit hook, and wraps what Python does not audit: `stat`, the environment, and open files."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Any, Final, cast
 
 from starling._resume.journal.executions import Operation
-from starling._resume.observing import libraries, observer, stamps
+from starling._resume.observing import libraries, observer, open_files, stamps
 from starling._resume.observing.accesses import CONNECTION, SUBPROCESS
 from starling._resume.observing.callers import SCRIPT_MODULES, Origin, is_users_file, is_users_module, origin_of
 from starling._resume.observing.observer import observing, report_path, resolve, this_thread
@@ -100,7 +100,10 @@ def _open(frame: types.FrameType, name: Any, _mode: Any, flags: int) -> None:
     if flags & os.O_APPEND and not flags & os.O_TRUNC:
         if access == os.O_RDWR:
             observer.report(frame, "read", stamps.CONTENTS + path)
-        return report_path(frame, "open_for_appending", path)
+        report_path(frame, "open_for_appending", path)
+        if frame.f_back is None or frame.f_back.f_code is not _Open.__call__.__code__:
+            report_path(frame, "append_natively", path, None)
+        return
     report_path(frame, "write", path, Operation.WRITE if flags & (os.O_TRUNC | os.O_EXCL) else Operation.UPDATE)
 
 
@@ -120,6 +123,14 @@ def _scan(frame: types.FrameType, name: Any) -> None:
 def _change(action: str, frame: types.FrameType, name: Any, folder: int | None = None, *details: Any) -> None:
     if (path := resolve(name, folder)) is not None:
         observer.report(frame, action, path, *details)
+
+
+def _make_folder(frame: types.FrameType, name: Any, _mode: int, folder: int) -> None:
+    caller = frame.f_back
+    may_exist = False
+    if caller is not None and origin_of(caller.f_code.co_filename) is Origin.STANDARD_LIBRARY:
+        may_exist = bool(caller.f_locals.get("exist_ok"))
+    _change("make_folder", frame, name, folder, may_exist)
 
 
 def _rename(frame: types.FrameType, old: Any, new: Any, old_folder: int, new_folder: int) -> None:
@@ -163,7 +174,8 @@ _HANDLERS: Final[dict[str, Callable[..., None]]] = {
     "open": _open,
     "os.listdir": _list,
     "os.scandir": _scan,
-    "os.mkdir": lambda frame, name, _, folder: _change("make_folder", frame, name, folder),
+    "os.mkdir": _make_folder,
+    "os.utime": lambda frame, name, _, __, folder: _change("stamp", frame, name, folder, False),
     "os.remove": functools.partial(_change, "remove"),
     "os.rmdir": functools.partial(_change, "remove"),
     "os.link": lambda frame, _, name, __, folder: _change("write", frame, name, folder),
@@ -219,25 +231,10 @@ class _Probe(_Builtin):
 class _Open(_Builtin):
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         file = self._function(*args, **kwargs)
-        if "a" in (args[1] if len(args) > 1 else kwargs.get("mode", "")):
-            observing(_observe_appends, file)
+        mode = args[1] if len(args) > 1 else kwargs.get("mode", "r")
+        if "r" not in mode or "+" in mode:
+            observing(open_files.observe, file, mode)
         return file
-
-
-def _observe_appends(frame: types.FrameType, file: Any) -> None:
-    """Buffered files look up the `write` of their raw file at each call."""
-    raw = getattr(buffer := getattr(file, "buffer", file), "raw", buffer)
-    if isinstance(raw.name, int) or (path := resolve(raw.name)) is None:
-        return
-    # The raw file must not refer to itself, or dropping a buffered file would neither flush nor close it at once.
-    write_raw = raw.write if raw is file else functools.partial(os.write, raw.fileno())
-
-    def write(data: Any) -> Any:
-        observing(report_path, "append", path, bytes(data))
-        return write_raw(data)
-
-    raw.write = write
-    report_path(frame, "append", path, None)
 
 
 def _observe_variables(get: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:

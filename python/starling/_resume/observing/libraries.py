@@ -87,6 +87,8 @@ _FUNCTIONS: Final[dict[str, dict[str, _Opens]]] = {
     "rasterio": {"open": _Opens("fp", has_mode=True)},
     "tables": {"File.__init__": _Opens("filename", 1, has_mode=True)},
 }
+_UPDATED_FILES: Final = {"h5py": "File", "netCDF4": "Dataset", "numpy": "memmap", "tables": "File"}
+"""The classes that update a file in native code. It is stamped when they flush or close it."""
 _WITHOUT_UNSEEN_FILES: Final = frozenset(
     """bottleneck cftime charset_normalizer contourpy crc32c cryptography cytoolz google_crc32c jax jaxlib kiwisolver
     llvmlite lz4 markupsafe matplotlib mmh3 msgpack numba numcodecs numexpr numpy pandas psutil pydantic_core regex rpds
@@ -105,6 +107,8 @@ zarr_writing_threads: Final[set[int]] = set()
 def install() -> None:
     for name in _FUNCTIONS:
         import_hooks.after_import(name, _wrap_module)
+    for name in _UPDATED_FILES:
+        import_hooks.after_import(name, _wrap_flushes)
     import_hooks.after_import("xarray.backends.file_manager", _wrap_file_cache)
     import_hooks.after_import("zarr", _wrap_zarr_setters)
 
@@ -145,6 +149,28 @@ def _wrap_module(module: types.ModuleType) -> None:
             for holder in filter(None, (module, sys.modules.get(owner.__module__))):
                 if getattr(holder, owner_name, None) is owner:
                     setattr(holder, owner_name, wrapper)
+
+
+@functools.cache
+def _wrap_flushes(module: types.ModuleType) -> None:
+    cls = getattr(module, _UPDATED_FILES[module.__name__], None)
+    if cls is None or cls.__flags__ & _IMMUTABLE_TYPE:
+        return
+    for name in ("close", "flush", "sync"):
+        if hasattr(cls, name):
+            setattr(cls, name, _stamping(getattr(cls, name)))
+
+
+def _stamping(method: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(method)
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        result = method(*args, **kwargs)
+        if (task := observer.running.get(threading.get_ident())) is not None:
+            with observer.Unobserved():
+                task.stamp_open_files()
+        return result
+
+    return wrapper
 
 
 def _wrap_method(cls: Any, name: str, opens: _Opens) -> None:

@@ -20,7 +20,7 @@ from starling.errors import ResumeError
 
 _KEPT_INPUTS_MAX: Final = 200_000
 _TOO_MANY: Final = stamps.STATUS + "/", stamps.MISSING
-_READ_ONLY_ACTIONS: Final = ("read", "escape", "open_database")
+_READ_ONLY_ACTIONS: Final = ("read", "escape", "open_database", "stamp", "end_native_appends")
 _SYSTEM_FOLDERS: Final = (
     *("/proc/", "/sys/", "/dev/", "/run/secrets/", "/var/run/", "/bin/", "/lib/", "/lib64/"),
     *(f"/usr/{name}/" for name in ("bin", "lib", "lib64", "share")),
@@ -33,6 +33,9 @@ _PACKAGE_FOLDERS: Final = ("/site-packages/", "/dist-packages/", "/__pycache__/"
 
 class Task(Protocol):
     def accesses(self) -> Accesses: ...
+
+    def stamp_open_files(self) -> None:
+        """Called every few seconds, by another thread."""
 
 
 class Memory:
@@ -210,7 +213,7 @@ def _report_from_helper_thread(
         if name == CONNECTION and caller.function is None:
             # A known reader or writer uses an object store.
             continue
-        if action in _READ_ONLY_ACTIONS or (is_worker and len(tasks) == 1):
+        if action in _READ_ONLY_ACTIONS or (is_worker and len(tasks) == 1) or task.accesses().is_known_writer(caller):
             _report_to(task, caller, action, name, details)
         else:
             _report_to(task, caller, "refuse", "runs while another thread writes files", ())
@@ -221,7 +224,8 @@ def _report_to(task: Task, caller: Caller | None, action: str, name: str, detail
         return
     accesses = task.accesses()
     try:
-        getattr(accesses, action)(caller, name, *details)
+        with accesses.lock:
+            getattr(accesses, action)(caller, name, *details)
     except ResumeError:
         raise
     except Exception as error:

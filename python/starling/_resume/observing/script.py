@@ -1,70 +1,150 @@
-"""Notices a script that keeps track of its own progress, and so relies on the files of finished tasks."""
+"""`ScriptFiles`: what the script's own code does with local files. Starling never takes any of that back."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
-from typing import Final
+import time
+from typing import TYPE_CHECKING, Final
 
+from starling._resume.hooks import launcher
 from starling._resume.journal.executions import Operation
+from starling._resume.journal.runs import CLOCK_SKEW_SECONDS
 from starling._resume.observing import stamps
 from starling._resume.observing.callers import Caller, Origin
+from starling._resume.summary import enumerate_files, warn
+
+if TYPE_CHECKING:
+    from starling._resume.journal_run import JournalRun
 
 _PATHS_MAX: Final = 100_000
-_WRITES: Final = ("write", "open_for_appending", "move")
 
 
-class ScriptMemory:
-    """A member of `observer.scripts`. It calls `on_found` with a description, and whether the script records its
-    progress between tasks or only may do so. It reports each of the two once."""
+class ScriptFiles:
+    """A member of `observer.scripts`, which is called before each access."""
 
-    def __init__(self, on_found: Callable[[str, bool], object], has_tasks: Callable[[], bool]) -> None:
-        self._on_found, self._has_tasks = on_found, has_tasks
-        self._reported: set[bool] = set()
-        self._read: set[str] = set()
+    def __init__(self, job: JournalRun) -> None:
+        self._job = job
+        self.has_other_settings = False
+        """True if a file that it reads before its first task has changed since the job began."""
+        self._probed: set[str] = set()
         self._listed: set[str] = set()
-        self._written: set[str] = set()
+        self._read: set[str] = set()
+        self._edited: set[str] = set()
+        self._replaced: dict[str, str] = {}
+        """The status of each file before the script has truncated or removed it."""
+        self._appended: set[str] = set()
 
     def __call__(self, caller: Caller, action: str, name: str, *details: object) -> None:
+        if self._job.has_client:
+            self._job.files.note_script_access(caller, action, name, details)
         if caller.function is None or caller.owner is Origin.STARLING:
             return
         if action == "read":
             self._note_read(caller, *stamps.split(name))
-        elif action == "open_database":
-            self._report(f"uses the database {name}", False)
-        elif action == "escape" and caller.owner is Origin.USER:
-            self._report(f"uses {name}", False)
-        elif action in ("remove", "move") and self._is_consumed(caller, name):
-            self._report(f"{action}s {name}", True)
-        elif action in _WRITES or action == "make_folder":
-            self._note_write(str(details[0]) if action == "move" else name, action, Operation.UPDATE in details)
-
-    def has_looked_for(self, path: str) -> bool:
-        """True if the script has tested for a file or folder, or has listed it or its parent."""
-        return path in self._read or not self._listed.isdisjoint((path, os.path.dirname(path)))
+        elif action == "open_for_appending":
+            self._note_append(name)
+        elif action in ("write", "remove", "move"):
+            self._note_write(name, is_edit=action == "write" and (name in self._read or Operation.UPDATE in details))
+        if action == "move":
+            self._note_write(str(details[0]), is_edit=details[0] in self._read)
+        if action in ("write", "remove", "move", "append") and self._job.summary.tasks:
+            path = str(details[0]) if action == "move" else name
+            if path in self._edited or path in self._replaced:
+                self._remember("writes between tasks", path)
 
     def _note_read(self, caller: Caller, kind: str, path: str) -> None:
         # Libraries probe a path before they write to it.
-        is_read = kind == stamps.CONTENTS or (kind in stamps.PATH_KINDS and caller.owner is Origin.USER)
-        paths = self._listed if kind == stamps.LISTING else self._read
-        if is_read and path not in self._written and len(paths) < _PATHS_MAX:
-            paths.add(path)
-
-    def _is_consumed(self, caller: Caller, path: str) -> bool:
-        """Before its first task, a script only cleans up."""
-        return caller.owner is Origin.USER and path not in self._written and self._has_tasks()
-
-    def _note_write(self, path: str, action: str, is_update: bool) -> None:
-        if path in self._written:
+        is_read = kind in (stamps.CONTENTS, stamps.TREE) or (kind in stamps.PATH_KINDS and caller.owner is Origin.USER)
+        if not is_read or len(self._probed) >= _PATHS_MAX:
             return
-        if action != "make_folder" and (path in self._read or is_update):
-            self._report(f"reads and then writes {path}", self._has_tasks())
-        elif (folder := os.path.dirname(path)) in self._listed and self._has_tasks():
-            self._report(f"lists {folder}, and then writes to it", True)
-        elif action != "make_folder" and len(self._written) < _PATHS_MAX:
-            self._written.add(path)
+        self._job.policy.prepare_script_access(path, is_listing=kind in (stamps.LISTING, stamps.TREE))
+        self._probed.add(path)
+        if kind == stamps.LISTING:
+            self._listed.add(path)
+        if kind != stamps.CONTENTS:
+            return
+        self._read.add(path)
+        if self._job.summary.tasks:
+            self._remember(f"has read {stamps.status(path)}", path)
+        elif path not in self._job.effects.files and not self.writes(path):
+            stamp = stamps.of_file(path)
+            self.has_other_settings |= not stamps.are_equal(self._remember("starts from", path, stamp), stamp)
 
-    def _report(self, description: str, is_progress: bool) -> None:
-        if self._reported.isdisjoint((is_progress, True)):
-            self._reported.add(is_progress)
-            self._on_found(description, is_progress)
+    def _note_write(self, path: str, is_edit: bool) -> None:
+        if len(self._edited) + len(self._replaced) >= _PATHS_MAX:
+            return
+        self._remember("writes", path)
+        if is_edit:
+            self._edited.add(path)
+        else:
+            self._replaced.setdefault(path, stamps.status(path))
+
+    def _note_append(self, path: str) -> None:
+        if path in self._edited or path in self._replaced:
+            return
+        self._job.policy.prepare_script_access(path, is_listing=False)
+        has_earlier_rows = self._job.is_resuming and stamps.size_in(stamps.status(path)) > 0
+        self._note_write(path, is_edit=True)
+        if has_earlier_rows:
+            self._appended.add(path)
+            self.warn_of_appends()
+
+    def warn_of_appends(self) -> None:
+        """A skipped task returns its result again, and the script cannot tell."""
+        if self._appended and self._job.summary.resumed:
+            paths, self._appended = self._appended, set()
+            warn(
+                f"the script itself appends to {enumerate_files(paths)}, so rows that it adds for skipped tasks are "
+                'there twice: open the file with "w" at the start of the script, or let the tasks append'
+            )
+
+    def _remember(self, verb: str, path: str, value: str = "") -> str:
+        """Notes a value for later runs, unless there is one. Returns the one that counts."""
+        if (known := self._recall(verb, path)) is not None:
+            return known.decode()
+        self._job.write_note(_note_name(verb, path), value.encode(), is_durable=False)
+        return value
+
+    def _recall(self, verb: str, path: str) -> bytes | None:
+        return self._job.read_note(_note_name(verb, path))
+
+    # Questions about any run of the job.
+
+    def writes(self, path: str) -> bool:
+        return self._recall("writes", path) is not None
+
+    def writes_between_tasks(self, path: str) -> bool:
+        return self._recall("writes between tasks", path) is not None
+
+    def has_read_version(self, path: str, stamp: str) -> bool:
+        return self._recall(f"has read {stamps.project(stamps.STATUS, stamp)}", path) is not None
+
+    # Questions about this run.
+
+    def has_replaced(self, path: str) -> bool:
+        """True if it has truncated or removed the file. The status tells whether that has succeeded."""
+        return path in self._replaced and self._replaced[path] != stamps.status(path)
+
+    def has_edited(self, path: str) -> bool:
+        """True if it has changed the file on the basis of its contents."""
+        return path in self._edited
+
+    def may_have_recreated(self, path: str) -> bool:
+        """True if the file is newer than the script, which may have allocated it in native code, or before it has
+        opened the journal."""
+        file = stamps.FileStamp.parse(stamps.status(path))
+        started = self._job.started if self._job.options.is_from_start else launcher.imported_at
+        return file is not None and started <= file.mtime_ns / 1e9 <= time.time() + CLOCK_SKEW_SECONDS
+
+    def has_looked_for(self, path: str) -> bool:
+        """True if it has read or tested for a file or folder, or has listed its parent."""
+        return path in self._probed or os.path.dirname(path) in self._listed
+
+    def may_skip_finished_tasks(self) -> bool:
+        """True if it has looked at a file that the job writes."""
+        return any(map(self.has_looked_for, list(self._job.effects.files))) or any(map(self.writes, list(self._read)))
+
+
+def _note_name(verb: str, path: str) -> str:
+    """The path is relative, so that the project can move."""
+    return f"the script {verb} {os.path.relpath(path)}"

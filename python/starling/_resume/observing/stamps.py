@@ -7,7 +7,7 @@ import importlib.util
 import os
 import stat
 from collections.abc import Collection, Iterable, Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 CONTENTS: Final = "r:"
 STATUS: Final = "s:"
@@ -33,6 +33,8 @@ PATH_KINDS: Final = (CONTENTS, STATUS, NAMED, EXISTENCE, LISTING, TREE, PREFIX)
 
 MISSING: Final = "missing"
 FOLDER: Final = "folder"
+SPECIAL: Final = "special"
+"""A pipe, a socket or a device."""
 _FILE: Final = "file"
 SMALL_BYTES_MAX: Final = 64 * 1024
 """The contents of a file of up to this size are hashed, and are saved before a task overwrites it."""
@@ -40,6 +42,21 @@ GUARD_BYTES: Final = 8
 _SAMPLE_BYTES: Final = 1024
 _stat: Final = os.stat
 """The function before it is wrapped."""
+
+
+class FileStamp(NamedTuple):
+    """The stamp of a regular file. The journal has its fields as one string, with colons between them."""
+
+    size: int
+    mtime_ns: int
+    content_hash: str
+    """Empty for a large file, and in a status."""
+
+    @classmethod
+    def parse(cls, stamp: str) -> FileStamp | None:
+        size, _, rest = stamp.partition(":")
+        mtime_ns, _, content_hash = rest.partition(":")
+        return cls(int(size), int(mtime_ns), content_hash) if mtime_ns.lstrip("-").isdigit() else None
 
 
 def split(key: str) -> tuple[str, str]:
@@ -80,7 +97,7 @@ def status(path: str) -> str:
         return MISSING
     if stat.S_ISREG(found.st_mode):
         return f"{found.st_size}:{found.st_mtime_ns}"
-    return FOLDER if stat.S_ISDIR(found.st_mode) else "special"
+    return FOLDER if stat.S_ISDIR(found.st_mode) else SPECIAL
 
 
 def of_file(path: str) -> str:
@@ -108,7 +125,13 @@ def project(kind: str, stamp: str) -> str:
 
 def are_equal(first: str, second: str) -> bool:
     """Small files are equal if their contents are."""
-    return first == second or (first.count(":") == second.count(":") == 2 and first[-32:] == second[-32:])
+    return first == second or version_in(first) == version_in(second)
+
+
+def version_in(stamp: str) -> str:
+    """The part of a stamp that `are_equal` compares."""
+    file = FileStamp.parse(stamp)
+    return file.content_hash if file is not None and file.content_hash else stamp
 
 
 def size_in(stamp: str) -> int:

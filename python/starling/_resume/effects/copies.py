@@ -1,0 +1,70 @@
+"""`Copies`: keeps whatever a run takes away from the user's files, in a folder of the journal that outlives the job."""
+
+from __future__ import annotations
+
+import collections
+import errno
+import io
+import os
+import shutil
+import time
+from typing import IO, Final
+
+from starling._resume.journal.folder import Folder, LocalFolder
+from starling._resume.observing import stamps
+from starling._resume.summary import announce, enumerate_files
+
+_REPORT_INTERVAL_SECONDS: Final = 60.0
+
+
+class Copies:
+    """Each copy has the whole path of its file below the folder. A second one of a path gets a number."""
+
+    def __init__(self, journal: Folder) -> None:
+        self.folder = journal.child(f"starling-kept-{time.strftime('%Y%m%d-%H%M%S')}-{os.urandom(2).hex()}")
+        self._counts: collections.Counter[str] = collections.Counter()
+        self._unreported: set[str] = set()
+        self._next_report = 0.0
+
+    def add(self, path: str, contents: IO[bytes]) -> None:
+        self.folder.upload(self._reserve(path), contents)
+
+    def take(self, path: str, source: str | None = None) -> None:
+        """Moves a local file here. `source` is where it is, if not at its path."""
+        source = source or path
+        if isinstance(self.folder, LocalFolder):
+            return move_file(source, self.folder.path(self._reserve(path)))
+        with io.BytesIO(os.fsencode(os.readlink(source))) if os.path.islink(source) else open(source, "rb") as file:
+            self.add(path, file)
+        os.remove(source)
+
+    def _reserve(self, path: str) -> str:
+        if not self._counts:
+            self.folder.create()
+        self._counts[path] += 1
+        self._unreported.add(path)
+        name = path.replace("://", "/").lstrip("/")
+        return name if self._counts[path] == 1 else f"{name}.~{self._counts[path]}~"
+
+    def report(self, is_last: bool = False) -> None:
+        if self._unreported and (is_last or time.monotonic() >= self._next_report):
+            paths, self._unreported = self._unreported, set()
+            self._next_report = time.monotonic() + _REPORT_INTERVAL_SECONDS
+            announce(
+                f"took back what an earlier run had written to {enumerate_files(paths)}: "
+                f"copies are in {self.folder.location}"
+            )
+
+
+def move_file(source: str, destination: str) -> None:
+    """Keeps the mode and the modification time, also between file systems."""
+    os.makedirs(os.path.dirname(destination), exist_ok=True)
+    try:
+        os.rename(source, destination)
+    except OSError as error:
+        if error.errno != errno.EXDEV:
+            raise
+        shutil.copy2(source, destination, follow_symlinks=False)
+        if not os.path.islink(destination):
+            stamps.sync_file(destination)
+        os.remove(source)

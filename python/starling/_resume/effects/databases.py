@@ -1,0 +1,79 @@
+"""`Databases`: the databases of SQLite that finished tasks have written to. Such writes cannot be taken back."""
+
+from __future__ import annotations
+
+import contextlib
+import urllib.parse
+from typing import Final, NamedTuple
+
+from starling._resume.effects.job_effects import databases_of
+from starling._resume.journal.contents import Contents
+from starling._resume.journal.executions import Execution
+from starling._resume.observing import stamps
+from starling._resume.observing.observer import Unobserved
+from starling._resume.summary import announce, enumerate_files
+from starling.errors import ResumeError
+
+_QUOTED_TABLES: Final = (
+    "SELECT replace(name, '\"', '\"\"') FROM sqlite_master WHERE type = 'table' AND name NOT GLOB 'sqlite_*'"
+)
+
+
+class _Count(NamedTuple):
+    stamp: tuple[str, str]
+    rows: int | None
+    """`None` if the database cannot be read, as when it is locked."""
+
+
+class Databases:
+    def __init__(self, contents: Contents) -> None:
+        recorded: dict[str, set[str]] = {}
+        for execution in contents.executions.values():
+            for path in databases_of(execution) if execution.is_reusable else ():
+                recorded.setdefault(path, set()).add(execution.inputs[stamps.DATABASE + path])
+        self._counts: dict[str, _Count] = {}
+        self._unchecked = {path: self._count_rows(path) for path in recorded}
+        """The rows that each had when the run began."""
+        self._changed = {path for path in recorded if stamps.status(path) not in recorded[path]}
+        self._emptied: set[str] = set()
+
+    def had_rows(self, path: str) -> bool:
+        """False once this run has found the database empty, so that it has no rows of earlier runs."""
+        if path not in self._emptied and self._count_rows(path) == 0:
+            self._emptied.add(path)
+        return path not in self._emptied
+
+    def check_skipping(self, execution: Execution) -> None:
+        """Raises `ResumeError` if the rows of a task that is to be skipped may be lost."""
+        for path in self._unchecked.keys() & databases_of(execution) if self._unchecked else ():
+            name, rows = enumerate_files([path]), self._count_rows(path)
+            if not self.had_rows(path) or (rows is not None and rows < (self._unchecked[path] or 0)):
+                raise ResumeError(
+                    f"tasks of an earlier run have written to {name}, which has lost rows since, and they would be "
+                    "skipped: use --start-over (start_over=True), and keep the rows in a resumed run, which "
+                    "client.is_resuming tells"
+                )
+            del self._unchecked[path]
+            if path in self._changed:
+                announce(
+                    f"{name} has changed since the last recorded task wrote to it, and finished tasks are skipped: "
+                    "if rows of theirs were deleted, use --start-over (start_over=True)"
+                )
+
+    def _count_rows(self, path: str) -> int | None:
+        stamp = stamps.status(path), stamps.status(f"{path}-wal")
+        if path not in self._counts or self._counts[path].stamp != stamp:
+            self._counts[path] = _Count(stamp, 0 if stamp[0] == stamps.MISSING else _query_rows(path))
+        return self._counts[path].rows
+
+
+def _query_rows(path: str) -> int | None:
+    import sqlite3
+
+    url = f"file:{urllib.parse.quote(path)}?mode=rw"
+    try:
+        with Unobserved(), contextlib.closing(sqlite3.connect(url, uri=True)) as database:
+            tables = database.execute(_QUOTED_TABLES).fetchall()
+            return sum(database.execute(f'SELECT count(*) FROM "{name}"').fetchone()[0] for (name,) in tables)
+    except sqlite3.Error:
+        return None

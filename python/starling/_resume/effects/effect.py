@@ -1,0 +1,116 @@
+"""`Effect`: what one execution of a task has done to one path."""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+
+from starling._resume.journal.executions import Change, Execution, Operation, Snapshot, Span
+from starling._resume.observing import stamps
+from starling._resume.observing.stamps import FOLDER, MISSING
+
+
+class Status(enum.Enum):
+    """What has become of an effect."""
+
+    PRESENT = enum.auto()
+    SUPERSEDED = enum.auto()
+    """A later task of the job has replaced, moved or removed the file."""
+    GONE = enum.auto()
+    """Running the task again repeats nothing."""
+    ALTERED = enum.auto()
+    """Somebody else has changed the file, which may still have the effect."""
+
+
+@dataclasses.dataclass(eq=False)
+class Effect:
+    execution: Execution
+    change: Change
+    """The first change. A move also has an effect on its destination."""
+    path: str
+    spans: dict[int, Span] = dataclasses.field(default_factory=dict)
+    """The appended bytes, by their number."""
+    snapshot: Snapshot | None = None
+    is_taken_back: bool = False
+    is_truncated: bool = False
+    """True if a later run has appended where these bytes were."""
+
+    @property
+    def before(self) -> str:
+        return MISSING if self.is_arrival else self.change.before
+
+    @property
+    def after(self) -> str | None:
+        """The last recorded stamp. An append has none."""
+        if self.is_move:
+            return self.execution.outputs.get(self.path, self.change.before) if self.is_arrival else MISSING
+        if self.is_append:
+            return None
+        if self.execution.has_ended:
+            return self.execution.outputs.get(self.path, self.before)
+        return self.snapshot.stamp or None if self.snapshot else None
+
+    @property
+    def is_append(self) -> bool:
+        return self.change.operation is Operation.APPEND
+
+    @property
+    def is_move(self) -> bool:
+        return self.change.operation is Operation.MOVE
+
+    @property
+    def is_arrival(self) -> bool:
+        return self.is_move and self.path != self.change.path
+
+    @property
+    def is_in_place(self) -> bool:
+        """True if the task has opened an existing file without truncating it."""
+        return self.change.operation is Operation.UPDATE and self.before != MISSING
+
+    @property
+    def is_void(self) -> bool:
+        """True if the task has left the path as it has found it."""
+        if self.is_append:
+            return self.execution.has_ended and self.before != MISSING and not self.has_bytes
+        return self.execution.has_ended and self.after == self.before
+
+    @property
+    def has_bytes(self) -> bool:
+        return any(span.length for span in self.spans.values())
+
+    @property
+    def is_cumulative(self) -> bool:
+        """True if running the task twice may give another file than running it once."""
+        if self.is_append:
+            return True
+        # An empty file is a marker or a lock.
+        if self.after is not None and stamps.size_in(self.after) <= 0 and self.execution.has_ended:
+            return False
+        if self.change.operation is Operation.REWRITE:
+            return self.before != MISSING
+        return self.change.operation is Operation.UPDATE
+
+    @property
+    def consumes_input(self) -> bool:
+        return self.change.operation is Operation.REWRITE and self.before != MISSING
+
+    @property
+    def can_restore(self) -> bool:
+        """True if the journal knows what the path had before."""
+        if self.is_move:
+            return False
+        return self.before in (MISSING, FOLDER) or (self.change.data is not None and not self.is_append)
+
+    @property
+    def obstructs_repetition(self) -> bool:
+        """True if the task would act differently while this is there. Otherwise it just writes the file again."""
+        if not self.execution.is_finished or self.is_cumulative or self.consumes_input or self.after == MISSING:
+            return True
+        if self.before != MISSING:
+            return False
+        if self.after == FOLDER:
+            may_exist = self.change.number == 1
+            return not may_exist
+        is_link = stamps.size_in(self.after or "") < 0
+        probes = (stamps.EXISTENCE, stamps.STATUS, stamps.CONTENTS)
+        return is_link or any(kind + self.path in self.execution.inputs for kind in probes)

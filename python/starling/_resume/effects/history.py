@@ -1,0 +1,188 @@
+"""`FileHistory`: the effects of all tasks on one path, and which of them the path still has. It changes nothing."""
+
+from __future__ import annotations
+
+import bisect
+import itertools
+import os
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from starling._resume.effects.appends import AppendedBytes
+from starling._resume.effects.effect import Effect, Status
+from starling._resume.journal.executions import Operation, Span, TakeBack
+from starling._resume.journal.runs import RunInfo
+from starling._resume.observing import stamps
+from starling._resume.observing.stamps import FOLDER, MISSING, FileStamp
+
+_TIME_RESOLUTION_SECONDS: Final = 2.0
+
+
+class FileHistory:
+    def __init__(self, path: str, runs: Mapping[int, RunInfo]) -> None:
+        self.path, self._runs = path, runs
+        self.place = path
+        """Where the file is. That differs while a writer of Dask has set it aside."""
+        self.successors: dict[Effect, Effect] = {}
+        """The effect that has superseded each."""
+        self._effects: list[Effect] = []
+        self._statuses: dict[Effect, Status] = {}
+        self._judged_stamp: str | None = None
+        self._appended: AppendedBytes | None = None
+        self._last_appending_run = 0
+
+    # Records, in the order of their times.
+
+    def add(self, effect: Effect) -> None:
+        bisect.insort(self._effects, effect, key=lambda each: (each.execution.run, each.change.time))
+        self.invalidate()
+
+    def add_span(self, run: int, effect: Effect, span: Span) -> None:
+        if run > self._last_appending_run:
+            self._last_appending_run = run
+            for earlier in self._effects:
+                earlier.is_truncated |= any(old.offset + old.length > span.offset for old in earlier.spans.values())
+        effect.spans[span.number] = span
+        effect.is_truncated = False
+        self.invalidate()
+
+    def apply(self, take_back: TakeBack) -> None:
+        executions = set(take_back.executions)
+        for effect in self._effects:
+            effect.is_taken_back = effect.execution.id.hex() in executions
+        self._effects = [effect for effect in self._effects if not effect.is_taken_back]
+        self._shift_spans(take_back.cuts)
+        self._appended = None
+        self.invalidate()
+
+    def _shift_spans(self, cuts: Sequence[Sequence[int]]) -> None:
+        starts = [start for start, _ in cuts]
+        totals = list(itertools.accumulate(end - start for start, end in cuts))
+        for effect in self._effects if cuts else ():
+            for number, span in effect.spans.items():
+                if (last := bisect.bisect_left(starts, span.offset) - 1) >= 0:
+                    effect.spans[number] = span._replace(offset=max(span.offset, cuts[last][1]) - totals[last])
+
+    def invalidate(self) -> None:
+        self._judged_stamp = None
+
+    # The present state.
+
+    @property
+    def effects(self) -> list[Effect]:
+        return [effect for effect in self._effects if not effect.is_void]
+
+    @property
+    def is_shared(self) -> bool:
+        return len(self._effects) > 1
+
+    @property
+    def has_appends(self) -> bool:
+        return self._last_appending_run > 0
+
+    def stamp(self) -> str:
+        return stamps.of_output(self.place)
+
+    def locate_appends(self) -> AppendedBytes:
+        """Those that come after all other effects."""
+        last = list(itertools.takewhile(lambda effect: effect.is_append, reversed(self.effects)))
+        return AppendedBytes(self.place, last[::-1])
+
+    def status_of(self, effect: Effect) -> Status:
+        if effect.is_append and self._appended is not None and self._appended.still_has(effect):
+            return Status.PRESENT
+        return self.statuses().get(effect, Status.GONE)
+
+    def statuses(self, stamp: str | None = None) -> Mapping[Effect, Status]:
+        if (stamp := stamp or self.stamp()) != self._judged_stamp:
+            self._judge(stamp)
+            self._judged_stamp = stamp
+        return self._statuses
+
+    def _judge(self, stamp: str) -> None:
+        """Goes back from the present stamp. Each run that explains a stamp tells the one before it."""
+        effects = self.effects
+        self._statuses, self._appended = {}, None
+        if effects and effects[-1].is_append:
+            self._appended = self.locate_appends()
+            self._statuses.update(self._appended.statuses)
+            effects = effects[: -len(self._statuses)]
+            if first := next((effect for effect, ranges in self._appended.ranges.items() if ranges), None):
+                stamp = first.before
+        has_later_effects = False
+        for _, newest_first in itertools.groupby(reversed(effects), lambda effect: effect.execution.run):
+            of_run = list(newest_first)[::-1]
+            count = self._count_present(of_run, stamp, has_later_effects)
+            for index, effect in enumerate(of_run):
+                if count is None:
+                    self._statuses[effect] = _status_after_other_writer(effect)
+                else:
+                    self._statuses[effect] = Status.PRESENT if index < count else Status.GONE
+            if count:
+                stamp, has_later_effects = of_run[0].before, True
+        self._mark_superseded(effects)
+
+    def _count_present(self, effects: Sequence[Effect], stamp: str, has_later_effects: bool) -> int | None:
+        """How many of one run's effects lead to this stamp. `None` if it is somebody else's."""
+        if has_later_effects and effects[-1].is_append and stamp != MISSING:
+            return len(effects)
+        for index in reversed(range(len(effects))):
+            effect = effects[index]
+            if stamp == effect.before:
+                return _first_that_began_with(effects, index)
+            if effect.after is not None and have_same_version(effect.after, stamp):
+                return index + 1
+        for index in reversed(range(len(effects))):
+            if stamps.are_equal(effects[index].before, stamp):
+                return _first_that_began_with(effects, index)
+            if self._may_be_half_done(effects[index], stamp):
+                # Later tasks may have finished while this one had the file open.
+                return len(effects)
+        return 0 if stamps.size_in(stamp) <= 0 else None
+
+    def _may_be_half_done(self, effect: Effect, stamp: str) -> bool:
+        """True if an interrupted task can have left this stamp, going by its time."""
+        if effect.execution.has_ended or effect.is_append or effect.is_move:
+            return False
+        if effect.snapshot is not None and effect.snapshot.is_final:
+            return False
+        if stamp in (MISSING, FOLDER):
+            return not effect.is_in_place
+        run, file = self._runs[effect.execution.run], FileStamp.parse(stamp)
+        if file is not None and file.mtime_ns / 1e9 >= effect.change.time - _TIME_RESOLUTION_SECONDS:
+            return run.was_alive_at(file.mtime_ns / 1e9)
+        # This is a link, or has got the time of its source. Its inode tells when that was.
+        return os.path.lexists(self.place) and run.was_alive_at(os.lstat(self.place).st_ctime)
+
+    def _mark_superseded(self, effects: Sequence[Effect]) -> None:
+        self.successors = {}
+        replacement: Effect | None = None
+        rewrite: Effect | None = None
+        for effect in reversed(effects):
+            if self._statuses[effect] is not Status.PRESENT:
+                continue
+            successor = replacement if effect.is_cumulative else rewrite or replacement
+            if successor is not None:
+                self._statuses[effect] = Status.SUPERSEDED
+                self.successors[effect] = successor
+            if not effect.is_cumulative:
+                replacement, rewrite = effect, None
+            elif effect.change.operation is Operation.REWRITE:
+                rewrite = effect
+
+
+def _first_that_began_with(effects: Sequence[Effect], index: int) -> int:
+    """Concurrent tasks have found the same version."""
+    while index > 0 and stamps.are_equal(effects[index - 1].before, effects[index].before):
+        index -= 1
+    return index
+
+
+def _status_after_other_writer(effect: Effect) -> Status:
+    has_written_nothing = effect.after == effect.before
+    return Status.ALTERED if effect.is_cumulative and not has_written_nothing else Status.GONE
+
+
+def have_same_version(first: str, second: str) -> bool:
+    """Like `stamps.are_equal`, but one may be only a status."""
+    return stamps.are_equal(first, second) or first.startswith(f"{second}:") or second.startswith(f"{first}:")

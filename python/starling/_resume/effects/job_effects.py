@@ -1,0 +1,325 @@
+"""`JobEffects`: the effects of all tasks of a job, and whether they let a task be skipped.
+
+A task that is skipped *claims* its execution. Its files are where it has left them, so there is nothing to redo.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import math
+import os
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Final
+
+from starling._resume.effects.effect import Effect, Status
+from starling._resume.effects.history import FileHistory, have_same_version
+from starling._resume.journal.contents import FileRecord, Follower
+from starling._resume.journal.executions import Change, Execution, Operation, Snapshot, Span, TakeBack
+from starling._resume.journal.records import NO_KEY, Kind, encode_json, in_epoch
+from starling._resume.journal.relocation import Relocation
+from starling._resume.journal.runs import RunInfo
+from starling._resume.observing import stamps
+from starling._resume.observing.stamps import FOLDER, MISSING
+
+if TYPE_CHECKING:
+    from starling._resume.journal_run import JournalRun
+
+_ATTEMPTS: Final = 3
+"""A file that running tasks write may change while it is judged."""
+
+
+class JobEffects:
+    def __init__(self, job: JournalRun) -> None:
+        self._job, contents = job, job.contents
+        this_run = RunInfo(Relocation({}, "", None), None, None, job.started, math.inf)
+        self.runs = {**contents.runs, job.run: this_run}
+        self._follower = Follower(job.folder, job.run, this_run)
+        self.files: dict[str, FileHistory] = {}
+        self.claimed: set[Execution] = set()
+        self.planned: set[Execution] = set()
+        """Those that the present submission is going to claim."""
+        self.repeated: set[Execution] = set()
+        """Those whose tasks this run has submitted to run again."""
+        self._by_execution: dict[Execution, dict[tuple[str, Operation], Effect]] = {}
+        self._by_folder: dict[str, list[FileHistory]] = collections.defaultdict(list)
+        self._moved_folders: dict[str, Effect] = {}
+        self._by_lineage: dict[bytes, list[Execution]] = collections.defaultdict(list)
+        self._readers: dict[tuple[str, str], list[Execution]] = collections.defaultdict(list)
+        self._confirmed_altered: set[str] = set()
+        self._replay(contents.file_records, contents.take_backs)
+        for execution in contents.executions.values():
+            self._index(execution)
+
+    # Records.
+
+    def _replay(self, records: Sequence[FileRecord], take_backs: Sequence[tuple[int, TakeBack]]) -> None:
+        events: list[tuple[int, float, FileRecord | TakeBack]] = [(each.run, each.entry.time, each) for each in records]
+        events += [(run, take_back.time, take_back) for run, take_back in take_backs]
+        for _, _, event in sorted(events, key=lambda event: event[:2]):
+            if isinstance(event, FileRecord):
+                self.add_record(event)
+            elif event.path in self.files:
+                self.files[event.path].apply(event)
+
+    def add_record(self, record: FileRecord) -> None:
+        run, execution, entry = record
+        if isinstance(entry, Snapshot):
+            for effect in self.on_path(execution, entry.path):
+                effect.snapshot = entry
+                self.files[entry.path].invalidate()
+        elif isinstance(entry, Span):
+            change = Change(Operation.APPEND, entry.path, entry.before, entry.time)
+            effect = self._add_effect(execution, change, entry.path)
+            self.files[entry.path].add_span(run, effect, entry)
+        else:
+            effect = self._add_effect(execution, entry, entry.path)
+            if effect.is_append:
+                self.files[entry.path].add_span(run, effect, _span_of(entry))
+            if effect.is_move:
+                self._add_effect(execution, entry, entry.destination)
+            if effect.is_move and effect.before == FOLDER:
+                self._moved_folders[entry.path] = effect
+
+    def _add_effect(self, execution: Execution, change: Change, path: str) -> Effect:
+        if path not in self.files:
+            self.files[path] = FileHistory(path, self.runs)
+            self._by_folder[os.path.dirname(path)].append(self.files[path])
+        known = self._by_execution.setdefault(execution, {})
+        if (effect := known.get((path, change.operation))) is None:
+            effect = known[path, change.operation] = Effect(execution, change, path)
+            self.files[path].add(effect)
+        return effect
+
+    def _index(self, execution: Execution) -> None:
+        if execution in self._by_execution or databases_of(execution):
+            for lineage in self._lineages_of(execution):
+                self._by_lineage[lineage].append(execution)
+        for key, stamp in execution.inputs.items():
+            kind, path = stamps.split(key)
+            if path in self.files and kind in (stamps.CONTENTS, stamps.NAMED, stamps.TREE):
+                self._readers[path, stamps.project(stamps.STATUS, stamp)].append(execution)
+
+    def _lineages_of(self, execution: Execution) -> list[bytes]:
+        return [self._job.contents.lineages.get(key, key) for key in execution.tasks]
+
+    def refresh(self) -> None:
+        """Learns what the tasks of this run have done so far, so that they are not taken for another writer."""
+        if not self._job.has_started_tasks:
+            return
+        # In an outage, the records come with a later call.
+        with contextlib.suppress(OSError):
+            records, ended = self._follower.read()
+            self._replay(records, ())
+            for execution in ended:
+                for path, _ in self._by_execution.get(execution, ()):
+                    self.files[path].invalidate()
+
+    def forget(self, path: str, effects: Iterable[Effect], cuts: Sequence[Sequence[int]] = ()) -> None:
+        """Records that these effects are no longer there. Their tasks are never skipped."""
+        take_back = TakeBack(path, [effect.execution.id.hex() for effect in effects], time.time(), cuts)
+        if take_back.executions:
+            self.files[path].apply(take_back)
+            self._job.append(Kind.TAKE_BACK, NO_KEY, encode_json(take_back))
+            self._job.writer.flush()
+
+    # Lookups.
+
+    def of(self, execution: Execution) -> list[Effect]:
+        return [effect for effect in self._by_execution.get(execution, {}).values() if not effect.is_void]
+
+    def on_path(self, execution: Execution, path: str) -> list[Effect]:
+        known = self._by_execution.get(execution, {})
+        return [known[path, operation] for operation in Operation if (path, operation) in known]
+
+    def readers_of(self, effect: Effect, stamp: str | None = None) -> list[Execution]:
+        """The other executions that have read the version which this effect has left."""
+        readers = self._readers.get((effect.path, stamps.project(stamps.STATUS, stamp or effect.after or "")), ())
+        return [reader for reader in readers if reader is not effect.execution]
+
+    def is_asked_for(self, execution: Execution) -> bool:
+        return execution in self.claimed or execution in self.planned or execution in self.repeated
+
+    def is_settled(self, execution: Execution) -> bool:
+        """True if this run already relies on its effects."""
+        return execution in self.claimed or execution.run == self._job.run
+
+    def earlier_executions(self, lineages: Iterable[bytes]) -> set[Execution]:
+        """Those of these tasks that this run has neither claimed nor repeated."""
+        found: set[Execution] = set()
+        for lineage in lineages if self._by_lineage else ():
+            found.update(self._by_lineage.get(lineage, ()))
+        return {execution for execution in found if execution not in self.claimed and execution not in self.repeated}
+
+    def attempts_of(self, execution: Execution) -> list[Execution]:
+        """All executions of its tasks in earlier runs."""
+        attempts = [execution]
+        for lineage in self._lineages_of(execution):
+            attempts += self._by_lineage.get(lineage, ())
+        return attempts
+
+    def find_unfinished(self) -> list[Execution]:
+        """The interrupted and failed executions, except for those whose task has succeeded in a retry."""
+        unfinished = []
+        for execution in self._job.contents.executions.values():
+            if not any(other.is_finished and other.run >= execution.run for other in self.attempts_of(execution)):
+                unfinished.append(execution)
+        return unfinished
+
+    # Outputs.
+
+    def status_of(self, effect: Effect) -> Status:
+        if effect.is_taken_back:
+            return Status.GONE
+        history, script = self.files[effect.path], self._job.script
+        if effect.is_cumulative and script.has_replaced(effect.path):
+            earlier = (each for each in history.effects if each.execution.run < self._job.run)
+            self.forget(effect.path, [each for each in earlier if each.is_cumulative])
+            return Status.GONE
+        status = history.status_of(effect)
+        if status in (Status.GONE, Status.ALTERED) and (effect.is_cumulative or history.is_shared):
+            status = self._judge_with_this_run(effect, status)
+        if status is Status.ALTERED and self._may_be_region(effect) and script.may_have_recreated(effect.path):
+            self.forget(effect.path, [each for each in history.effects if each.execution.run < self._job.run])
+            return Status.GONE
+        if status is Status.GONE and self._has_moved_with_folder(stamps.CONTENTS + effect.path, effect.after):
+            return Status.PRESENT
+        return status
+
+    def _may_be_region(self, effect: Effect) -> bool:
+        """True for one of several updates of a binary file, as of an array that the script has allocated."""
+        is_text = effect.snapshot is not None and effect.snapshot.is_final
+        is_large = stamps.size_in(effect.before) > stamps.SMALL_BYTES_MAX
+        return effect.is_in_place and not is_text and (is_large or self.files[effect.path].is_shared)
+
+    def _judge_with_this_run(self, effect: Effect, status: Status) -> Status:
+        history = self.files[effect.path]
+        # A task records a change before it makes it, so the records explain any stamp that was taken before them.
+        for attempt in range(_ATTEMPTS if self._job.has_started_tasks else 0):
+            stamp = history.stamp()
+            self.refresh()
+            status = history.statuses(stamp).get(effect, Status.GONE)
+            if status is not Status.ALTERED or effect.path in self._confirmed_altered:
+                return status
+            if attempt == 0:
+                self._job.await_records()
+        if status is Status.ALTERED:
+            self._confirmed_altered.add(effect.path)
+        return status
+
+    def find_lost_output(self, execution: Execution) -> str | None:
+        """A path because of which the task cannot be skipped."""
+        for effect in self.of(execution):
+            status = self.status_of(effect)
+            if status is Status.SUPERSEDED:
+                is_lost = self._is_version_needed(effect)
+            elif status is Status.ALTERED:
+                is_lost = not self.accepts_altered(effect.path)
+            else:
+                is_lost = status is Status.GONE
+            if is_lost:
+                return effect.path
+        return None
+
+    def accepts_altered(self, path: str) -> bool:
+        """True if the effects of finished tasks count as present in a file that no task has left so."""
+        return self._job.options.resume_anyway or self._job.script.has_edited(path)
+
+    def _is_version_needed(self, effect: Effect) -> bool:
+        """For a scratch file or a checkpoint: whether this run may read the version that a later task has replaced."""
+        job, history = self._job, self.files[effect.path]
+        successor = history.successors[effect].execution
+        readers = self.readers_of(effect)
+        if job.script.has_read_version(effect.path, effect.after or "") or not all(map(self._has_result, readers)):
+            return True
+        is_same_function = successor.function == effect.execution.function
+        if job.has_changes() and (readers or not is_same_function):
+            return True
+        if successor.run == effect.execution.run:
+            return not (successor.is_finished or is_same_function)
+        if history.successors[effect].is_cumulative:
+            return False
+        # The only writer of a run has been replaced by another version of itself.
+        return sum(each.execution.run == effect.execution.run for each in history.effects) == 1
+
+    def _has_result(self, execution: Execution) -> bool:
+        keys = (in_epoch(key, epoch) for key, epoch in execution.tasks.items())
+        if not (execution.is_reusable and any(key in self._job.contents.values for key in keys)):
+            return False
+        return all(self.status_of(effect) is not Status.GONE for effect in self.of(execution))
+
+    def claim(self, execution: Execution) -> None:
+        self.claimed.add(execution)
+        self._job.files.claim(execution.outputs)
+        for path, stamp in execution.outputs.items():
+            # The task has found this folder, and would have created it otherwise.
+            if stamp == FOLDER and path not in self.files:
+                os.makedirs(path, exist_ok=True)
+
+    # Inputs.
+
+    def holds(self, key: str, stamp: str, reader: Execution | None = None) -> bool:
+        """True if an input has this stamp, or if only the job's own later tasks have changed it."""
+        kind, path = stamps.split(key)
+        if reader is not None and self._is_checked_as_output(kind, path, reader):
+            return True
+        if stamps.are_equal(stamps.take(key, stamp), stamp) or self._has_moved_with_folder(key, stamp):
+            return True
+        if kind == stamps.LISTING:
+            return path in self._by_folder and self._listing_before_later_tasks(path) == stamp
+        if path not in self.files:
+            return False
+        # Such a file grows while tasks run that only name it.
+        if kind == stamps.NAMED and self.files[path].has_appends:
+            return True
+        return any(
+            have_same_version(stamps.project(kind, old), stamp) for old in self._earlier_stamps(self.files[path])
+        )
+
+    def _is_checked_as_output(self, kind: str, path: str, reader: Execution) -> bool:
+        effects = [effect for effect in self.on_path(reader, path) if not effect.is_void]
+        if kind == stamps.PREFIX:
+            return any(effect.has_bytes for effect in effects) and self.runs[reader.run].text is not None
+        return bool(effects)
+
+    def _earlier_stamps(self, history: FileHistory) -> Iterator[str]:
+        """Goes back through the effects of the tasks that this run has not reached."""
+        statuses = history.statuses()
+        for effect in reversed(history.effects):
+            if statuses[effect] in (Status.PRESENT, Status.SUPERSEDED):
+                if effect.after is not None:
+                    yield effect.after
+                if self.is_settled(effect.execution) or effect.execution in self.planned:
+                    return
+                yield effect.before
+
+    def _listing_before_later_tasks(self, folder: str) -> str:
+        added: set[str] = set()
+        removed: set[str] = set()
+        for history in self._by_folder[folder]:
+            if earlier := list(self._earlier_stamps(history)):
+                names = removed if earlier[-1] == MISSING else added
+                names.add(os.path.basename(history.path))
+        return stamps.of_listing(folder, added, removed)
+
+    def _has_moved_with_folder(self, key: str, stamp: str | None) -> bool:
+        kind, path = stamps.split(key)
+        folder = path
+        while self._moved_folders and folder != "/":
+            move = self._moved_folders.get(folder)
+            if move is not None and not move.is_taken_back and not os.path.lexists(folder):
+                found = stamps.take(kind + move.change.destination + path[len(folder) :])
+                return found != MISSING if stamp is None else stamps.are_equal(found, stamp)
+            folder = os.path.dirname(folder)
+        return False
+
+
+def databases_of(execution: Execution) -> list[str]:
+    """The databases of SQLite that it has changed."""
+    return [stamps.split(key)[1] for key in execution.inputs if key.startswith(stamps.DATABASE)]
+
+
+def _span_of(append: Change) -> Span:
+    data, offset = append.data or b"", max(0, stamps.size_in(append.before))
+    return Span(append.path, append.number, append.before, offset, len(data), append.time, data)

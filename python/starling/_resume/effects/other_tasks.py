@@ -1,0 +1,171 @@
+"""`OtherTasks`: the finished tasks of earlier runs that a run does not submit again.
+
+After an edit, nothing tells a corrected task from one for another year. So their effects are never taken back. If they
+have added to a file, and this run recognizes no task of their function, new tasks must not add to it again.
+"""
+
+from __future__ import annotations
+
+import collections
+import dataclasses
+import itertools
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Final
+
+from starling._resume.effects.effect import Effect, Status
+from starling._resume.effects.job_effects import databases_of
+from starling._resume.journal.executions import LIBRARY_FUNCTION, Execution, Operation
+from starling._resume.observing import stamps
+from starling._resume.observing.stamps import FOLDER, MISSING
+from starling._resume.summary import effects_of_other_tasks, enumerate_files, warn
+
+if TYPE_CHECKING:
+    from starling._resume.journal_run import JournalRun
+
+_GUARDS_MAX: Final = 4096
+"""Each save request has all guards."""
+
+
+@dataclasses.dataclass
+class _Group:
+    """The finished executions of one function in one version of the program."""
+
+    function: str
+    run: int
+    executions: list[Execution] = dataclasses.field(default_factory=list)
+    is_checked: bool = False
+
+
+class OtherTasks:
+    def __init__(self, job: JournalRun) -> None:
+        self._job, self._effects = job, job.effects
+        self._groups: dict[tuple[str, str | None], _Group] = {}
+        """Those of which this run has submitted no task yet."""
+        self._guards: dict[Execution, dict[str, bytes]] | None = None
+        self._encoded_guards: bytes | None = None
+        for execution in job.contents.executions.values():
+            if execution.is_finished and (self._effects.of(execution) or databases_of(execution)):
+                group = self._groups.setdefault(self._key_of(execution), _Group(execution.function, execution.run))
+                group.executions.append(execution)
+
+    def _key_of(self, execution: Execution) -> tuple[str, str | None]:
+        return execution.function, self._effects.runs[execution.run].version
+
+    def recognize(self, executions: Collection[Execution]) -> None:
+        """Takes those whose tasks this run submits, whether they are skipped or not."""
+        for execution in executions:
+            if self._groups.pop(self._key_of(execution), None) is not None:
+                self._guards = self._encoded_guards = None
+            elif self._guards and self._guards.pop(execution, None):
+                self._encoded_guards = None
+
+    def may_stop(self) -> bool:
+        return any(self._find_guarded(group) for group in self._groups.values())
+
+    def check(self, functions: Collection[str]) -> None:
+        """Takes the user's functions in a submission. Raises `ResumeError` if they are bound to hit a guard."""
+        for group in self._groups.values():
+            if group.is_checked or not functions or group.function not in ("", *functions):
+                continue
+            guarded = self._find_guarded(group)
+            may_skip = self._job.script.may_skip_finished_tasks()
+            # If the script skips the old tasks, the new ones need not touch the files that only one of those has.
+            if paths := [path for path, executions in guarded.items() if len(executions) > 1 or not may_skip]:
+                if group.function:
+                    raise effects_of_other_tasks(paths)
+            elif not may_skip and (paths := [effect.path for effect in self._cumulative_effects(group.executions)]):
+                warn(
+                    f"`{group.function}` has other arguments or variables than in an earlier run, whose part of "
+                    f"{enumerate_files(set(paths))} stays: remove that if this run does the same work again"
+                )
+            group.is_checked = True
+
+    def _cumulative_effects(self, executions: Collection[Execution]) -> list[Effect]:
+        effects = itertools.chain.from_iterable(map(self._effects.of, executions))
+        cumulative = (effect for effect in effects if effect.is_cumulative)
+        return [effect for effect in cumulative if self._effects.status_of(effect) in (Status.PRESENT, Status.ALTERED)]
+
+    def _find_guarded(self, group: _Group) -> dict[str, list[Execution]]:
+        """Other arguments usually mean other rows, but a second update of a file would still build on the first."""
+        job, run = self._job, self._effects.runs[group.run]
+        has_other_version = run.version != job.program.version
+        has_other_code = job.script.has_other_settings or (has_other_version and run.text != job.program.text)
+        guarded: dict[str, list[Execution]] = collections.defaultdict(list)
+        if job.has_accepted_version or not (has_other_version or has_other_code):
+            return guarded
+        for effect in self._cumulative_effects(group.executions):
+            if has_other_code or not effect.is_append:
+                guarded[effect.path].append(effect.execution)
+        for execution in group.executions if has_other_code and group.function != LIBRARY_FUNCTION else ():
+            for path in filter(job.policy.databases.had_rows, databases_of(execution)):
+                guarded[path].append(execution)
+        return guarded
+
+    def guards(self) -> bytes:
+        """For a save request. A guard is void once its file has another stamp, as when the script recreates it."""
+        if self._guards is None:
+            self._guards = self._find_guards()
+        if self._encoded_guards is None:
+            guards = itertools.chain.from_iterable(each.values() for each in self._guards.values())
+            self._encoded_guards = b"".join(itertools.islice(dict.fromkeys(guards), _GUARDS_MAX))
+        return self._encoded_guards
+
+    def _find_guards(self) -> dict[Execution, dict[str, bytes]]:
+        guarded = {}
+        for group in self._groups.values():
+            guarded.update({path: executions[0] for path, executions in self._find_guarded(group).items()})
+        # A second change of a large input could not be repaired, so even an unedited job must not risk it.
+        for path, history in self._effects.files.items() if not self._job.has_accepted_version else ():
+            for effect in history.effects if not history.is_shared else ():
+                execution = effect.execution
+                is_lost_input = effect.is_cumulative and not effect.is_append and not effect.can_restore
+                is_open = execution.run < self._job.run and not self._effects.is_asked_for(execution)
+                if is_lost_input and is_open and self._effects.status_of(effect) is Status.PRESENT:
+                    guarded[path] = execution
+        guards: dict[Execution, dict[str, bytes]] = collections.defaultdict(dict)
+        for path, execution in guarded.items():
+            guards[execution][path] = stamps.guard_of(path, stamps.status(path))
+        return guards
+
+    # The end of the job.
+
+    def find_doubled_appends(self) -> list[Effect]:
+        """An unedited job has other tasks in each run if it passes them the time. It has repeated those of a function
+        if it has appended all their bytes again. Rows that equal each other prove nothing."""
+        by_file: dict[tuple[str, str], list[Effect]] = collections.defaultdict(list)
+        for (function, version), group in self._groups.items():
+            if version == self._job.program.version and not self._job.script.may_skip_finished_tasks():
+                for effect in self._cumulative_effects(group.executions):
+                    by_file[effect.path, function].append(effect)
+        if by_file:
+            self._effects.refresh()
+        doubled = []
+        for (path, function), effects in by_file.items():
+            new = [effect for effect in self._effects.files[path].effects if effect.execution.run == self._job.run]
+            rows = [_bytes_of(effect) for effect in new if effect.execution.function == function]
+            if len(set(rows)) == len(rows) > 1 and set(map(_bytes_of, effects)) <= set(rows) - {b""}:
+                doubled += effects
+        return doubled
+
+    def find_outputs(self) -> set[str]:
+        """The files with something that only such tasks have written."""
+        paths = set()
+        for execution in self._job.contents.executions.values():
+            if any(map(self._effects.is_settled, self._effects.attempts_of(execution))):
+                continue
+            for effect in self._effects.of(execution):
+                history = self._effects.files[effect.path]
+                if effect.after in (MISSING, FOLDER) or effect.change.operation is Operation.TEMPORARY:
+                    continue
+                if effect.is_cumulative:
+                    is_left = execution not in self._effects.repeated and history.status_of(effect) is Status.PRESENT
+                else:
+                    # A task of this run may have written the same bytes.
+                    is_left = history.stamp() == effect.after
+                if is_left and not effect.is_taken_back:
+                    paths.add(effect.path)
+        return paths
+
+
+def _bytes_of(effect: Effect) -> bytes:
+    return b"".join(span.head + span.tail for span in effect.spans.values())

@@ -1,0 +1,181 @@
+"""`EffectPolicy`: decides when a run takes effects back, and when it stops.
+
+Those of unfinished tasks are taken back before the script can see them, and those of a finished task when it is
+submitted to run again. A run that stops before its first task should have changed nothing.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from collections.abc import Collection, Iterable
+from typing import TYPE_CHECKING, Final
+
+from starling._core.session import Session
+from starling._core.task import PENDING
+from starling._resume.effects.databases import Databases
+from starling._resume.effects.effect import Effect, Status
+from starling._resume.effects.other_tasks import OtherTasks
+from starling._resume.effects.take_back import OTHER_WRITER, TakeBackPlan
+from starling._resume.journal.executions import Execution, Operation
+from starling._resume.journal.relocation import is_within
+from starling._resume.observing import stamps
+from starling._resume.summary import announce, enumerate_files, repeated_effects, warn
+
+if TYPE_CHECKING:
+    from starling._resume.journal_run import JournalRun
+
+_WAIT_SECONDS_MAX: Final = 3600.0
+_SILENT_WAIT_SECONDS: Final = 2.0
+
+
+class EffectPolicy:
+    def __init__(self, job: JournalRun) -> None:
+        self._job, self._effects = job, job.effects
+        self.databases = Databases(job.contents)
+        self.other_tasks = OtherTasks(job)
+        self._unfinished = self._effects.find_unfinished()
+        """Those that have yet to be taken back."""
+        self._has_checked_files = self._has_announced_wait = False
+        self._taken_back: list[Effect] = []
+        self._repeated_paths: set[str] = set()
+
+    # Before the first task.
+
+    def begin(self) -> None:
+        """If the run may have to stop, that shows only at its first task, since the script may create files again."""
+        if not self._plan_start().obstacles and not self.other_tasks.may_stop():
+            self._take_back_unfinished()
+
+    def prepare_script_access(self, path: str, is_listing: bool) -> None:
+        """The script must not take a half-written file for a finished one."""
+        if self._has_checked_files:
+            return
+        for execution in self._unfinished:
+            paths = [effect.path for effect in self._effects.of(execution)]
+            if path in paths or (is_listing and any(is_within(each, path) for each in paths)):
+                return self._take_back_unfinished()
+
+    def _take_back_unfinished(self) -> None:
+        plan = TakeBackPlan(self._job).add(self._unfinished)
+        if plan.obstacles and not self._has_checked_files:
+            return
+        left = set()
+        for execution in self._unfinished:
+            for effect in self._effects.of(execution):
+                if not (effect.is_taken_back or effect.is_append or self._effects.files[effect.path].is_shared):
+                    is_other_file = stamps.of_output(effect.path) not in (stamps.MISSING, effect.before)
+                    if is_other_file and self._effects.status_of(effect) is Status.GONE:
+                        left.add(effect.path)
+        self._taken_back += plan.carry_out()
+        self._unfinished = []
+        if left:
+            announce(f"an unfinished task was writing {enumerate_files(left)}, which has changed since, and stays")
+
+    def _plan_start(self) -> TakeBackPlan:
+        """Its obstacles are the stops that the files already show."""
+        job = self._job
+        plan = TakeBackPlan(job).add(self._unfinished)
+        for path, history in list(self._effects.files.items()):
+            cumulative = [effect for effect in history.effects if effect.is_cumulative]
+            if any(self._effects.status_of(effect) is Status.ALTERED for effect in cumulative):
+                plan.obstacles[path] = OTHER_WRITER
+        for path in list(plan.obstacles):
+            # What looks like another writer may be the script, which may also create the file again later.
+            is_of_script = job.script.writes_between_tasks(path) or job.script.has_edited(path)
+            if is_of_script or not self._expects_tasks_of(path):
+                del plan.obstacles[path]
+        return plan
+
+    def _expects_tasks_of(self, path: str) -> bool:
+        """False if the program has only got other arguments. If it submits such a task anyway, it stops there."""
+        program = self._job.program
+        effects = self._effects.files[path].effects if path in self._effects.files else []
+        runs = (self._effects.runs[effect.execution.run] for effect in effects)
+        return any(run.version == program.version or run.text != program.text for run in runs)
+
+    def check_files(self, functions: Collection[str] = ()) -> None:
+        """Called before anything is submitted or written. Raises `ResumeError` if a task would repeat an effect."""
+        if not self._has_checked_files:
+            self._plan_start().check()
+        self.other_tasks.check(functions)
+
+    # Submissions.
+
+    def prepare(self, session: Session, lineages: Iterable[bytes], functions: Collection[str]) -> bool:
+        """Takes the tasks of a submission that must run, and the user's functions in it. Raises `ResumeError` if
+        they would repeat an effect. True if files have changed, so that the other tasks must be judged again."""
+        effects = self._effects
+        executions = effects.earlier_executions(lineages)
+        self.other_tasks.recognize(executions | effects.planned)
+        self.check_files(functions)
+        for execution in effects.planned - executions if not self._job.options.resume_anyway else ():
+            self.databases.check_skipping(execution)
+        self._has_checked_files = True
+        if self._unfinished:
+            TakeBackPlan(self._job).add(executions).check()
+            self._take_back_unfinished()
+            return True
+        if not executions:
+            return False
+        self._await_other_writers(session, executions)
+        plan = TakeBackPlan(self._job).add(executions)
+        plan.check()
+        self._taken_back += plan.carry_out()
+        plan.check()
+        self.warn_of_repetition(plan.obstacles)
+        effects.repeated |= executions
+        return True
+
+    def _await_other_writers(self, session: Session, executions: Collection[Execution]) -> None:
+        """No task may write to a file while it is cut or restored."""
+        shared: set[str] = set()
+        for execution in executions if self._job.has_started_tasks else ():
+            for effect in self._effects.of(execution):
+                if effect.is_cumulative and self._effects.status_of(effect) is Status.PRESENT:
+                    shared.add(effect.path)
+        if shared:
+            self._effects.refresh()
+        shared = {path for path in shared if self._effects.files[path].is_shared} - self._repeated_paths
+        if not shared:
+            return
+        started = time.monotonic()
+        pending = list(session.listed().values())
+        while pending := [task for task in pending if task.status == PENDING]:
+            if time.monotonic() - started > _WAIT_SECONDS_MAX:
+                raise repeated_effects(shared, "running tasks may be writing there")
+            if time.monotonic() - started > _SILENT_WAIT_SECONDS and not self._has_announced_wait:
+                self._has_announced_wait = True
+                announce(f"waiting for the running tasks, to repeat one that has written to {enumerate_files(shared)}")
+            with contextlib.suppress(TimeoutError):
+                pending[-1].wait(_SILENT_WAIT_SECONDS)
+        self._job.await_records()
+        self._effects.refresh()
+
+    def warn_of_repetition(self, paths: Collection[str]) -> None:
+        if new := set(paths) - self._repeated_paths:
+            self._repeated_paths |= new
+            warn(
+                f"a task that runs again has already changed {enumerate_files(new)}, and that cannot be taken back: "
+                "check that it is not there twice"
+            )
+
+    # The end of the job.
+
+    def finish(self) -> None:
+        """Lists what no task of this run has asked for."""
+        TakeBackPlan(self._job).add_effects(self.other_tasks.find_doubled_appends()).carry_out()
+        self._job.unused_outputs |= self.other_tasks.find_outputs()
+        if missing := {effect.path for effect in self._taken_back if self._is_missing(effect)}:
+            warn(
+                f"this run has not repeated the tasks whose part of {enumerate_files(missing)} it has taken back: "
+                f"copies are in {self._job.copies.folder.location}"
+            )
+
+    def _is_missing(self, effect: Effect) -> bool:
+        if effect.execution in self._effects.repeated or effect.change.operation is Operation.TEMPORARY:
+            return False
+        if effect.is_cumulative:
+            return bool(effect.execution.tasks) and not self._job.has_changes()
+        return not effect.is_move and not os.path.lexists(effect.path)

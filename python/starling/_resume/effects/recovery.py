@@ -1,0 +1,136 @@
+"""Puts back the finished outputs that a killed run had set aside, unless something newer is in their place.
+
+Starling 0.2 began each run by moving all outputs of tasks away, and by cutting out their rows.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import os
+import time
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from starling._resume.effects.copies import Copies, move_file
+from starling._resume.effects.effect import Effect, Status
+from starling._resume.journal.contents import Contents, FileRecord
+from starling._resume.journal.executions import Change, Execution, Operation
+from starling._resume.journal.folder import Folder, LocalFolder
+from starling._resume.journal.records import Kind, digest
+from starling._resume.journal.relocation import Relocation
+from starling._resume.observing import stamps
+from starling._resume.summary import announce, enumerate_files
+
+if TYPE_CHECKING:
+    from starling._resume.journal_run import JournalRun
+
+ASIDE_FOLDER: Final = "aside"
+"""It has a folder for each run, with the whole path of each file."""
+_UNDONE_FOLDER: Final = "undone"
+_UNDONE_SUFFIX: Final = ".starling-undone"
+_NAME_BYTES_MAX: Final = 200
+
+
+def put_back_files(folder: Folder, contents: Contents, copies: Copies) -> None:
+    restored = _put_back_undone(folder, contents, copies)
+    if isinstance(folder, LocalFolder):
+        for run, info in contents.runs.items():
+            root = folder.path(f"{ASIDE_FOLDER}/{run}")
+            for source in _list_files(root):
+                path = info.relocation.present_path(source.removeprefix(root))
+                if not os.path.lexists(path) and not info.relocation.may_be_of_original(path):
+                    move_file(source, path)
+                    restored.append(path)
+                else:
+                    copies.take(path, source)
+        for root in map(folder.path, (ASIDE_FOLDER, _UNDONE_FOLDER)):
+            # The records of these are lost.
+            for source in _list_files(root):
+                copies.take(source)
+            remove_empty_folders(root)
+    if restored:
+        announce(f"put back {enumerate_files(restored)}, which an earlier run had set aside")
+    copies.report(is_last=True)
+
+
+def _put_back_undone(folder: Folder, contents: Contents, copies: Copies) -> list[str]:
+    by_path: dict[str, list[FileRecord]] = collections.defaultdict(list)
+    for record in contents.file_records:
+        if contents.runs[record.run].text is None:
+            by_path[record.entry.path].append(record)
+    restored = []
+    for path, records in by_path.items():
+        relocations = [info.relocation for info in contents.runs.values()]
+        if any(relocation.may_be_of_original(path) for relocation in relocations):
+            continue
+        for source in filter(os.path.lexists, _undone_places(folder, path, relocations)):
+            found = stamps.of_output(path)
+            changes = [record.entry for record in records if isinstance(record.entry, Change)]
+            if found == stamps.MISSING:
+                move_file(source, path)
+            elif found == min(changes, key=lambda change: change.time).before:
+                # That run has restored what the job had overwritten.
+                copies.take(path)
+                move_file(source, path)
+            else:
+                copies.take(path, source)
+                continue
+            restored.append(path)
+    return restored
+
+
+def _undone_places(folder: Folder, path: str, relocations: Sequence[Relocation]) -> list[str]:
+    """In the journal, or if that was on another file system, beside the file."""
+    parent, name = os.path.split(path)
+    places = []
+    for earlier in {relocation.earlier_path(path) for relocation in relocations}:
+        hashed = digest(os.fsencode(earlier)).hex()
+        stem = hashed if len(os.fsencode(name)) > _NAME_BYTES_MAX else name
+        places.append(os.path.join(parent, f".{stem}{_UNDONE_SUFFIX}"))
+        if isinstance(folder, LocalFolder):
+            places.append(folder.path(f"{_UNDONE_FOLDER}/{hashed}"))
+    return places
+
+
+def put_back_rows(job: JournalRun) -> None:
+    """For those that a run of Starling 0.2 has cut, and not appended again before it was killed."""
+    last = job.contents.runs.get(job.run - 1)
+    if last is None or last.text is not None:
+        return
+    latest: set[Execution] = set()
+    for history in job.contents.histories.values():
+        if 0 < history.run < job.run - 1 and job.contents.runs[history.run].version == last.version:
+            latest.update(history.executions)
+    for path, file in job.effects.files.items():
+        if not file.has_appends or last.relocation.may_be_of_original(path) or not os.path.isdir(os.path.dirname(path)):
+            continue
+        appended = file.locate_appends()
+        if appended.stamp != stamps.MISSING and not last.was_alive_at(stamps.mtime_ns_in(appended.stamp) / 1e9):
+            continue
+        for effect, status in appended.statuses.items():
+            if status is Status.GONE and effect.execution in latest and not appended.ranges[effect]:
+                _append_again(job, effect)
+
+
+def _append_again(job: JournalRun, effect: Effect) -> None:
+    for span in list(effect.spans.values()):
+        change = Change(Operation.APPEND, span.path, stamps.status(span.path), time.time(), span.head, span.number)
+        job.append(Kind.CHANGE, effect.execution.id, change.encode())
+        job.writer.flush()
+        with open(span.path, "ab") as file:
+            file.write(span.head)
+        job.effects.add_record(FileRecord(job.run, effect.execution, change))
+
+
+def _list_files(root: str) -> list[str]:
+    files = []
+    for parent, _, names in os.walk(root):
+        files += [os.path.join(parent, name) for name in names]
+    return files
+
+
+def remove_empty_folders(root: str) -> None:
+    for parent, _, _ in os.walk(root, topdown=False):
+        with contextlib.suppress(OSError):
+            os.rmdir(parent)

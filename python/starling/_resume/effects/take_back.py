@@ -1,0 +1,316 @@
+"""`TakeBackPlan`: what must happen to files so that tasks can run again. Nothing changes before `carry_out`."""
+
+from __future__ import annotations
+
+import collections
+import functools
+import itertools
+import os
+from collections.abc import Callable, Collection, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from starling._resume.effects import actions
+from starling._resume.effects.appends import AppendedBytes, Range
+from starling._resume.effects.effect import Effect, Status
+from starling._resume.effects.history import FileHistory, have_same_version
+from starling._resume.effects.job_effects import databases_of
+from starling._resume.journal.executions import LIBRARY_FUNCTION, Execution
+from starling._resume.journal.relocation import is_within
+from starling._resume.observing import stamps
+from starling._resume.observing.stamps import FOLDER, MISSING
+from starling._resume.summary import announce, enumerate_files, overwritten_inputs, repeated_effects
+from starling.errors import ResumeError
+
+if TYPE_CHECKING:
+    from starling._resume.journal_run import JournalRun
+
+OTHER_WRITER: Final = "something else has changed it since"
+_NO_COPY: Final = "the journal has no copy of its earlier state"
+_RELIED_ON: Final = "other tasks of this run already rely on it"
+_OF_ORIGINAL: Final = "it may belong to the project of which this is a copy"
+_LOST_INPUT: Final = "it is an overwritten input"
+
+
+class _Step(NamedTuple):
+    path: str
+    effects: Sequence[Effect]
+    """Those that are gone afterwards."""
+    action: Callable[[], None] | None = None
+    cuts: Sequence[Range] = ()
+
+
+class TakeBackPlan:
+    def __init__(self, job: JournalRun) -> None:
+        self._job, self._effects = job, job.effects
+        self.obstacles: dict[str, str] = {}
+        """Why the effects on each path cannot be taken back."""
+        self._doubtful: set[str] = set()
+        self._steps: list[_Step] = []
+        self._moves: list[Effect] = []
+        self._after_moves: list[Effect] = []
+        self._new_folders: set[tuple[Execution, str]] = set()
+
+    def add(self, executions: Collection[Execution]) -> TakeBackPlan:
+        chosen: list[Effect] = []
+        for execution in executions:
+            effects = [effect for effect in self._effects.of(execution) if not effect.is_taken_back]
+            sources = self._add_moves(effects)
+            for effect in effects:
+                if not effect.is_move:
+                    is_moved = any(is_within(effect.path, source) for source in sources)
+                    (self._after_moves if is_moved else chosen).append(effect)
+            if execution.function != LIBRARY_FUNCTION:
+                for path in filter(self._job.policy.databases.had_rows, databases_of(execution)):
+                    self._add_doubt(path, execution)
+        return self.add_effects(chosen)
+
+    def add_effects(self, effects: Collection[Effect]) -> TakeBackPlan:
+        by_path: dict[str, set[Effect]] = collections.defaultdict(set)
+        for effect in effects:
+            by_path[effect.path].add(effect)
+            if effect.after == FOLDER and effect.obstructs_repetition:
+                self._new_folders.add((effect.execution, effect.path))
+        # Files come before their folders.
+        for path in sorted(by_path, reverse=True):
+            self._add_file(self._effects.files[path], by_path[path])
+        return self
+
+    def _add_moves(self, effects: Sequence[Effect]) -> list[str]:
+        """Takes the effects of one execution, and returns the paths that will come back."""
+        sources: list[str] = []
+        for arrival in (effect for effect in reversed(effects) if effect.is_arrival):
+            source = arrival.change.path
+            if os.path.lexists(source):
+                continue
+            is_untouched = stamps.are_equal(stamps.of_output(arrival.path), arrival.change.before)
+            if self._may_be_of_original(arrival):
+                self.obstacles[source] = _OF_ORIGINAL
+            elif is_untouched or arrival.path in sources:
+                self._moves.append(arrival)
+                sources.append(source)
+            elif any(effect.is_cumulative for effect in effects):
+                # The task would fail for want of its input, after its other effects have been taken back.
+                self.obstacles[arrival.path] = OTHER_WRITER
+        return sources
+
+    def _add_file(self, history: FileHistory, chosen: set[Effect]) -> None:
+        statuses = {effect: self._effects.status_of(effect) for effect in chosen}
+        if Status.ALTERED in statuses.values():
+            self.obstacles[history.path] = OTHER_WRITER
+            return
+        known = history.statuses()
+        present = [effect for effect in history.effects if known[effect] in (Status.PRESENT, Status.SUPERSEDED)]
+        index = next((index for index, effect in enumerate(present) if effect in chosen), len(present))
+        if not all(effect.is_append for effect in present[index:]):
+            self._add_write(history, present, index)
+        elif any(effect.is_append for effect in chosen):
+            self._add_cut(history.locate_appends(), chosen)
+        self._steps.append(_Step(history.path, [effect for effect in chosen if statuses[effect] is Status.GONE]))
+
+    # Appends.
+
+    def _add_cut(self, appended: AppendedBytes, chosen: set[Effect]) -> None:
+        path = appended.path
+        effects = [effect for effect in appended.ranges if effect in chosen]
+        others = [effect for effect in appended.ranges if effect not in chosen and appended.ranges[effect]]
+        if not effects:
+            return
+        if any(effect.execution.is_finished for effect in effects):
+            self._forget_lost_appends(appended)
+        if others and _may_have_header(appended, effects, others):
+            if any(self._effects.is_settled(effect.execution) for effect in others):
+                return self._add_doubt(path, effects[0].execution)
+            effects, others = list(appended.ranges), []
+        cuts = appended.ranges_of(effects)
+        unrecorded = [effect.execution for effect in effects if _may_have_unrecorded_bytes(appended, effect)]
+        if unrecorded and self._effects.runs[unrecorded[0].run].was_alive_at(stamps.mtime_ns_in(appended.stamp) / 1e9):
+            # The time will not tell this again, once other tasks have appended.
+            self._steps.append(_Step(path, [effect for effect in effects if not effect.execution.has_ended]))
+            return self._add_doubt(path, unrecorded[0])
+        if unrecorded or (cuts and appended.has_gap_after(cuts[0].start)):
+            script = self._job.script
+            if script.writes_between_tasks(path) or (script.has_edited(path) and effects[0].execution.is_finished):
+                return self._add_doubt(path, effects[0].execution)
+            self.obstacles[path] = OTHER_WRITER
+        elif _are_entangled(appended, effects, others):
+            self._add_doubt(path, effects[0].execution)
+        else:
+            cut = functools.partial(actions.cut, appended, cuts, effects[0], self._job.copies)
+            self._add_step(_Step(path, effects, cut if cuts else None, cuts))
+            if any(effect.before == MISSING for effect in effects) and not self._may_be_of_original(effects[0]):
+                self._steps.append(_Step(path, (), functools.partial(actions.remove_if_empty, path)))
+
+    def _forget_lost_appends(self, appended: AppendedBytes) -> None:
+        """Otherwise each of their tasks would search the file again."""
+        lost = []
+        for effect, status in appended.statuses.items():
+            if status is Status.GONE and not appended.ranges[effect] and effect.execution.run < self._job.run:
+                lost.append(effect)
+        self._steps.append(_Step(appended.path, lost))
+
+    # Other writes.
+
+    def _add_write(self, history: FileHistory, present: Sequence[Effect], index: int) -> None:
+        """Takes back `present[index]`, and with it all later effects on the file."""
+        effect, later = present[index], present[index + 1 :]
+        if effect.is_cumulative or effect.consumes_input:
+            return self._add_update(history, present, index)
+        if self._must_vanish(effect, history.stamp()) and effect.can_restore:
+            is_replaced = any(not other.is_cumulative and other.execution.is_finished for other in later)
+            if not is_replaced and self._find_obstacle(history, present[index:]) is None:
+                return self._add_restore(history, present[index:])
+        # The task writes the file anew, so whatever has built on it must follow again.
+        if any(other.is_cumulative or other.after == MISSING for other in later):
+            unsettled = [other for other in later if not self._effects.is_settled(other.execution)]
+            self._steps.append(_Step(history.path, [effect, *unsettled]))
+
+    def _must_vanish(self, effect: Effect, stamp: str) -> bool:
+        execution = effect.execution
+        # A cache that other tasks have used is complete, and they would all lose their results.
+        readers = [reader for reader in self._effects.readers_of(effect, stamp) if reader.is_finished]
+        if any(reader.function == execution.function or not execution.is_finished for reader in readers):
+            return False
+        folder = effect.path
+        while (folder := os.path.dirname(folder)) != "/":
+            if (execution, folder) in self._new_folders:
+                return True
+        return effect.obstructs_repetition
+
+    def _add_update(self, history: FileHistory, present: Sequence[Effect], index: int) -> None:
+        effect, path, stamp = present[index], history.path, history.stamp()
+        # A task that has waited for a lock has recorded the state before the update of the lock's holder.
+        while index > 0 and (not present[index].can_restore or present[index].before == present[index - 1].before):
+            index -= 1
+        affected = present[index:]
+        is_recorded = any(each.after is not None and have_same_version(each.after, stamp) for each in affected)
+        if not affected[0].can_restore:
+            if effect.is_in_place and len(present) > 1:
+                self._doubtful.add(path)
+            else:
+                self.obstacles[path] = _LOST_INPUT
+        elif not is_recorded and any(each.is_in_place and not each.execution.has_ended for each in affected):
+            self._doubtful.add(path)
+        elif (obstacle := self._find_obstacle(history, affected)) is not None:
+            self.obstacles[path] = obstacle
+        else:
+            self._add_restore(history, affected)
+
+    def _find_obstacle(self, history: FileHistory, effects: Sequence[Effect]) -> str | None:
+        """Why the file cannot go back to its state before these effects, which are its last."""
+        if any(self._effects.is_settled(effect.execution) for effect in effects):
+            return _RELIED_ON
+        own = {stamps.project(stamps.STATUS, effect.after or effect.before) for effect in effects}
+        own.add(stamps.project(stamps.STATUS, effects[0].before))
+        own.update(stamps.project(stamps.STATUS, effect.snapshot.stamp) for effect in effects if effect.snapshot)
+        for earlier, later in itertools.pairwise(effects):
+            if earlier.after is None or stamps.are_equal(earlier.after, later.before):
+                continue
+            if stamps.project(stamps.STATUS, later.before) not in own:
+                return OTHER_WRITER
+        if effects[-1].is_append:
+            appended = history.locate_appends()
+            if (ranges := appended.ranges_of(appended.ranges)) and appended.has_gap_after(ranges[0].start):
+                return OTHER_WRITER
+        return None
+
+    def _add_restore(self, history: FileHistory, effects: Sequence[Effect]) -> None:
+        restore = functools.partial(actions.restore, effects[0], history.stamp(), self._job.copies)
+        is_set_aside = history.place != history.path
+        self._add_step(_Step(history.path, effects, None if is_set_aside else restore))
+
+    def _add_step(self, step: _Step) -> None:
+        if step.action is None or not self._may_be_of_original(step.effects[0]):
+            self._steps.append(step)
+        elif any(effect.is_cumulative for effect in step.effects):
+            self.obstacles[step.path] = _OF_ORIGINAL
+
+    def _may_be_of_original(self, effect: Effect) -> bool:
+        relocation = self._effects.runs[effect.execution.run].relocation
+        return relocation.may_be_of_original(effect.path) or relocation.may_be_of_original(effect.change.path)
+
+    def _add_doubt(self, path: str, execution: Execution) -> None:
+        """For an effect that stays, although nobody else is involved. That must not stop an unedited job."""
+        if execution.is_reusable and self._job.has_changes():
+            self.obstacles[path] = _NO_COPY
+        else:
+            self._doubtful.add(path)
+
+    # Carrying it out.
+
+    def check(self) -> None:
+        """Raises `ResumeError` if a task would repeat an effect."""
+        if self.obstacles and not self._job.options.resume_anyway:
+            reason = next(iter(self.obstacles.values()))
+            paths = [path for path, each in self.obstacles.items() if each == reason]
+            raise overwritten_inputs(paths) if reason == _LOST_INPUT else repeated_effects(paths, reason)
+
+    def carry_out(self) -> list[Effect]:
+        """Returns the effects that are gone. Those with an obstacle stay."""
+        gone: list[Effect] = []
+        try:
+            for arrival in sorted(self._moves, key=lambda move: -move.change.time):
+                gone += self._move_back(arrival)
+            self.add_effects(self._after_moves)
+            for step in self._steps:
+                if step.action is not None:
+                    step.action()
+                    gone += step.effects
+                self._effects.forget(step.path, [each for each in step.effects if not each.is_taken_back], step.cuts)
+        except OSError as error:
+            raise ResumeError(
+                f"what an earlier run has written cannot be taken back ({error}): repair that, and try again"
+            ) from error
+        finally:
+            self._job.copies.report()
+        if any(step.cuts for step in self._steps):
+            self._job.writer.sync()
+        self._job.policy.warn_of_repetition(self._doubtful)
+        return gone
+
+    def _move_back(self, arrival: Effect) -> list[Effect]:
+        source = arrival.change.path
+        os.makedirs(os.path.dirname(source), exist_ok=True)
+        os.rename(arrival.path, source)
+        announce(f"moved {enumerate_files([arrival.path])} back to {enumerate_files([source])}, to repeat its task")
+        self._effects.forget(arrival.path, [arrival])
+        return [arrival]
+
+
+def _may_have_header(appended: AppendedBytes, effects: Sequence[Effect], others: Sequence[Effect]) -> bool:
+    """The task that finds the file empty often writes a header, and would not do so again below the others' rows."""
+    first = next(
+        (effect for effect in effects if any(each.start == 0 for each in appended.ranges[effect].values())), None
+    )
+    if first is None:
+        return False
+    probes = {stamps.EXISTENCE + appended.path, stamps.STATUS + appended.path}
+    if any(not probes.isdisjoint(other.execution.inputs) for other in others):
+        return True
+    # `tell` is not observed.
+    return _count_lines(first) > min(map(_count_lines, others))
+
+
+def _count_lines(effect: Effect) -> int:
+    """0 for binary data."""
+    return sum(span.head.count(b"\n") for span in effect.spans.values() if b"\0" not in span.head)
+
+
+def _may_have_unrecorded_bytes(appended: AppendedBytes, effect: Effect) -> bool:
+    """True if the task has died while native code had the file, and unknown bytes follow."""
+    growing = (span for span in effect.spans.values() if span.may_grow and not effect.is_truncated)
+    return any(appended.has_gap_after(span.offset + span.length) for span in growing)
+
+
+def _are_entangled(appended: AppendedBytes, effects: Sequence[Effect], others: Sequence[Effect]) -> bool:
+    """True if measured bytes may include those of another task, or of a program that also appends to the file."""
+    cuts, kept, both = (appended.ranges_of(group) for group in (effects, others, [*effects, *others]))
+    if _count_bytes(both) < _count_bytes(cuts) + _count_bytes(kept):
+        return True
+    for effect in effects:
+        if any(span.is_measured and span.length for span in effect.spans.values()):
+            return len(both) > 1
+    return False
+
+
+def _count_bytes(ranges: Sequence[Range]) -> int:
+    return sum(end - start for start, end in ranges)

@@ -1,0 +1,234 @@
+"""Resuming never takes a user's data. Each job is killed with all its processes, in its fourth task."""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+import random
+import shutil
+import subprocess
+import sys
+import textwrap
+import time
+from pathlib import Path
+
+import pytest
+from resume_kills import TIMEOUT_SECONDS, kill_all
+from resume_programs import PACKAGE
+
+from starling._resume.effects import actions
+from starling._resume.effects.appends import AppendedBytes
+from starling._resume.effects.copies import Copies
+from starling._resume.effects.effect import Effect, Status
+from starling._resume.journal.executions import Change, Execution, Operation, Span
+from starling._resume.journal.folder import LocalFolder
+
+pytestmark = [pytest.mark.full_program, pytest.mark.linux_only]
+
+SCRIPT = """\
+import os, posix, sqlite3, sys, time
+from pathlib import Path
+from starling import Client
+
+def halt(item):
+    # `posix` is not observed.
+    if item == 3 and posix.access(b'../halts', os.F_OK):
+        posix.mkfifo(b'../has-halted')
+        time.sleep(600)
+
+def append(text):
+    with open('rows', 'a') as file:
+        print(text, file=file)
+
+def task(item, *_):
+    time.sleep(0.003)
+{task}
+
+if __name__ == '__main__':
+    client = Client(n_workers=1, threads_per_worker={threads}, dashboard_address=None)
+{main}
+"""
+IN_TURN = "for item in range(5): client.submit(task, item, *sys.argv[1:]).result()"
+ALL_ROWS = "0\n1\n2\n3\n4\n"
+
+
+@dataclasses.dataclass
+class Project:
+    folder: Path
+
+    def __truediv__(self, name: str) -> Path:
+        return self.folder / name
+
+    def start(self, *arguments: str) -> subprocess.Popen[str]:
+        command = [sys.executable, "-m", "starling", "--resume", "journal", *(arguments or ["job.py"])]
+        environment = {**os.environ, "PYTHONPATH": str(PACKAGE)}
+        return subprocess.Popen(command, cwd=self.folder, env=environment, stderr=subprocess.PIPE, text=True)
+
+    def kill(self, task: str, main: str = IN_TURN, threads: int = 1) -> None:
+        task, main = (textwrap.indent(textwrap.dedent(code), "    ") for code in (task, main))
+        (self / "job.py").write_text(SCRIPT.format(task=task, main=main, threads=threads))
+        (self / "../halts").touch()
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        with self.start() as process:
+            while not (self / "../has-halted").exists() and time.monotonic() < deadline:
+                assert process.poll() is None, process.stderr.read()
+                time.sleep(0.01)
+            kill_all(process)
+        (self / "../halts").unlink()
+        (self / "../has-halted").unlink()
+
+    def resume(self, *arguments: str, stops: bool = False) -> str:
+        """Returns the messages."""
+        with self.start(*arguments) as process:
+            messages = process.communicate(timeout=TIMEOUT_SECONDS)[1]
+        assert (process.returncode != 0, "ResumeError" in messages) == (stops, stops), messages
+        return messages
+
+    def replace(self, name: str, old: str, new: str) -> None:
+        (self / name).write_text((self / name).read_text().replace(old, new))
+
+    def copies_of(self, name: str) -> list[str]:
+        return sorted(copy.read_text() for copy in self.folder.glob(f"journal/starling-kept-*/**/{name}"))
+
+
+@pytest.fixture
+def project(tmp_path: Path) -> Project:
+    (folder := tmp_path / "project/scripts").mkdir(parents=True)
+    return Project(folder)
+
+
+def test_the_effects_of_a_killed_task_are_taken_back_in_place_and_kept(project: Project) -> None:
+    (project / "total").write_text("0")
+    (project / "total").chmod(0o604)
+    os.link(project / "total", project / "link")
+    task = """
+        append(item)
+        with open('large', 'a') as file: file.write(str(item) * 2_000_000)
+        with open('total', 'r+') as total, open('samples', 'ab') as samples:
+            count = int(total.read()); total.seek(0); print(count + 1, end='', file=total, flush=True)
+            __import__('numpy').full(1, 48 + item, 'u1').tofile(samples)
+            halt(item)
+    """
+    project.kill(task)
+    project.kill(task)
+    messages = project.resume()
+    assert "resumed 3 of 5 tasks" in messages
+    assert "took back what an earlier run had written to rows, large, total, samples: copies are in" in messages
+    assert [(project / name).read_text() for name in ("rows", "link", "samples")] == [ALL_ROWS, "5", "01234"]
+    assert ((project / "large").stat().st_size, (project / "total").stat().st_mode & 0o777) == (10_000_000, 0o604)
+    assert [project.copies_of(name) for name in ("rows", "total")] == [["3\n"] * 2, ["4"] * 2]
+
+
+@pytest.mark.parametrize("has_header", [False, True])
+def test_a_killed_task_may_have_appended_before_finished_ones(project: Project, has_header: bool) -> None:
+    task = f"""
+        append(f'n\\n{{item}}' if {has_header} and not os.path.exists('rows') else item)
+        posix.access(b'../began', 0) or posix.mkfifo(b'../began')
+        time.sleep(600 * (item == 0 and posix.access(b'../halts', 0)))
+        halt(item)
+    """
+    main = """
+        first = client.submit(task, 0)
+        while not posix.access(b'../began', 0): time.sleep(0.01)
+        for item in range(1, 5): client.submit(task, item).result()
+        first.result()
+    """
+    project.kill(task, main, threads=2)
+    (project / "../began").unlink()
+    assert f"resumed {0 if has_header else 2} of 5" in project.resume()
+    assert (project / "rows").read_text().split() == list("n01234" if has_header else "12034")
+
+
+def test_a_torn_row_is_cut(project: Project) -> None:
+    project.kill("append(f'{item},value'); halt(item)")
+    os.truncate(project / "rows", (project / "rows").stat().st_size - 3)
+    project.resume()
+    assert (project / "rows").read_text() == ALL_ROWS.replace("\n", ",value\n")
+
+
+def test_a_foreign_row_after_that_of_the_killed_task_stops_the_run_before_any_change(project: Project) -> None:
+    project.kill("append(item); Path(f'{item}.txt').write_text('.'); halt(item)")
+    project.replace("rows", "3\n", "3\nother\n")
+    assert "what it has done to rows in an earlier run" in project.resume(stops=True)
+    assert ((project / "rows").read_text(), (project / "3.txt").exists()) == ("0\n1\n2\n3\nother\n", True)
+    assert "has already changed rows" in project.resume("--resume-anyway", "job.py")
+    assert (project / "rows").read_text() == "0\n1\n2\n3\nother\n3\n4\n"
+
+
+def test_files_of_the_killed_task_that_the_user_has_written_stay(project: Project) -> None:
+    project.kill("""
+        if not os.path.exists(f'{item}.closed'): Path(f'{item}.closed').write_text('task')
+        if not os.path.exists(f'{item}.open'):
+            with open(f'{item}.open', 'w'): halt(item)
+    """)
+    for name in ("3.closed", "3.open"):
+        (project / name).write_text("user")
+    os.utime(project / "3.open", (time.time() + 60,) * 2)
+    assert "was writing 3.open, 3.closed, which has changed since, and stays" in project.resume()
+    assert [(project / name).read_text() for name in ("3.closed", "3.open")] == ["user", "user"]
+
+
+def test_an_edited_function_does_not_add_to_what_the_old_one_has_added(project: Project) -> None:
+    project.kill("""
+        append(item); halt(item)
+        sqlite3.connect('db').executescript('CREATE TABLE IF NOT EXISTS t (x); INSERT INTO t VALUES (1)')
+    """)
+    project.replace("job.py", "append(item)", "append(-item)")
+    assert "have already added to or updated db, rows" in project.resume(stops=True)
+    assert (project / "rows").read_text() == "0\n1\n2\n3\n"
+    for name in ("db", "rows"):
+        (project / name).unlink()
+    project.resume()
+    assert (project / "rows").read_text() == "0\n-1\n-2\n-3\n-4\n"
+
+
+def test_the_outputs_for_other_arguments_stay_and_are_listed(project: Project) -> None:
+    project.kill("halt(item); append(item); Path(f'{len(_)}-{item}').touch()")
+    assert "only an earlier run has written 0-0, 0-1, 0-2, rows" in project.resume("job.py", "next year")
+    assert ((project / "rows").read_text(), len(list(project.folder.glob("?-?")))) == (f"0\n1\n2\n{ALL_ROWS}", 8)
+
+
+def test_tasks_that_take_the_time_leave_each_row_once(project: Project) -> None:
+    project.kill("append(item); halt(item)", IN_TURN.replace("*sys.argv[1:]", "time.time()"))
+    project.resume()
+    assert (project / "rows").read_text() == ALL_ROWS
+
+
+def test_a_copy_takes_back_only_its_own_files(project: Project, tmp_path: Path) -> None:
+    project.kill(f"""
+        with open('../rows', 'a') as file: print(item, file=file)
+        if not os.path.exists(path := f'{tmp_path}/{{item}}'): Path(path).write_text(os.getcwd())
+        halt(item)
+    """)
+    copy = Project(shutil.copytree(tmp_path / "project", tmp_path / "copy") / "scripts")
+    assert "resumed 3 of 5" in copy.resume()
+    assert [(each / "../rows").read_text() for each in (project, copy)] == ["0\n1\n2\n3\n", ALL_ROWS]
+    assert (tmp_path / "3").read_text() == str(project.folder)
+
+
+def test_a_script_that_appends_the_results_itself_is_warned(project: Project) -> None:
+    project.kill("halt(item)", "for item in range(5): append(client.submit(task, item).result())")
+    assert project.resume().count("the script itself appends to rows") == 1
+
+
+def test_a_cut_leaves_exactly_the_other_bytes(tmp_path: Path) -> None:
+    generator, path = random.Random(0), tmp_path / "rows"
+    copies = Copies(LocalFolder(str(tmp_path)))
+    for _ in range(100):
+        text, effects = b"header\n", []
+        for _ in range(generator.randrange(1, 6)):
+            # These tasks see the same size, and then write in any order.
+            rows = [b"%d\n" % generator.choice([1, 11, 2]) for _ in range(generator.randint(1, 3))]
+            for row in rows:
+                change = Change(Operation.APPEND, str(path), f"{len(text)}:0", 0, row)
+                span = Span(str(path), 0, change.before, len(text), len(row), 0, row)
+                effects.append(Effect(Execution(has_ended=True), change, str(path), {0: span}))
+            rows += generator.choice([[], [], [b"21\n"]])
+            text += b"".join(generator.sample(rows, len(rows)))
+        path.write_bytes(text)
+        appended = AppendedBytes(str(path), effects)
+        assert set(appended.statuses.values()) == {Status.PRESENT}
+        chosen = generator.sample(effects, generator.randint(1, len(effects)))
+        actions.cut(appended, appended.ranges_of(chosen), chosen[0], copies)
+        removed = b"".join(effect.change.data for effect in chosen)
+        assert sorted((path.read_bytes() + removed).split()) == sorted(text.split())
