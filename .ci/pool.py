@@ -22,10 +22,12 @@ TERMINATION_SECONDS = 20
 
 
 class Deadline(NamedTuple):
-    """The limits of an optional step, as values of `time.monotonic`."""
+    """The limits of an optional step. The first two are values of `time.monotonic`."""
 
     start: float
     end: float
+    hang_seconds: float
+    """A step that is stopped after running for so long has failed. Otherwise it was only late."""
 
 
 class RunningStep:
@@ -139,5 +141,8 @@ def run_steps(steps: Sequence[Step], deadlines: Mapping[Step, Deadline]) -> list
                     stop([each])
                     running.remove(each)
                     print(f"{time.strftime('%T')} {each.step.name}: stopped unfinished; see {each.log}", flush=True)
+                    seconds = time.monotonic() - each.started
+                    if seconds > deadlines[each.step].hang_seconds:
+                        outcomes.append(read_outcome(each.step, 1, Timing(seconds, 0), log="", records=""))
     finally:
         stop(running)

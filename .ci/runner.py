@@ -29,6 +29,8 @@ PLANNED_END_MINUTE = 75
 """An optional step starts only if its recorded time ends before this."""
 FORCED_END_MINUTE = 84
 """One that is slower than its record is stopped here, so that a run ends within the 90 minutes that CI allows."""
+INSTALLATION_SECONDS = 15 * 60
+"""The time that a step may need for what its record has found in the cache."""
 
 
 class Plan(NamedTuple):
@@ -111,6 +113,7 @@ def find_deadlines(steps: Sequence[Step]) -> dict[Step, Deadline]:
         step: Deadline(
             start=started + 60 * PLANNED_END_MINUTE - recorded[step.name].wall,
             end=started + 60 * FORCED_END_MINUTE,
+            hang_seconds=2 * recorded[step.name].wall + INSTALLATION_SECONDS,
         )
         for step in steps
         if step.paths
@@ -148,7 +151,9 @@ def run(
         passed = {outcome.step for outcome in outcomes if outcome.is_complete}
         for step in passed.intersection(OPTIONAL):
             records.write(head, step)
-        if is_planned and passed.issuperset(REGULAR) and not changes.chosen_base():
+        # Only `.ci/run` lints the Rust tests that it builds.
+        is_ci = is_planned and "STARLING_CI_STARTED" in os.environ
+        if is_ci and passed.issuperset(BASE + REGULAR) and not changes.chosen_base():
             records.write(head)
 
     unfinished = [step for step in selected if step not in finished]

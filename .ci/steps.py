@@ -40,6 +40,7 @@ MINIMAL = ("minimal-build", *PACKAGES)
 FULL = ("full-build", *PACKAGES)
 CARGO = ("cargo",)
 SHARDS = (1, 2, 3, 4)
+VERSION_PATHS = ("python/versions", "python/pyproject.toml", "python/starling/_dask_compat", "python/tests/conftest.py")
 
 
 def build(name: str, purpose: str, command: str, *needs: str) -> Step:
@@ -199,7 +200,16 @@ OPTIONAL = [
         ".ci/rust-tests bench",
         needs=FULL,
         locks=CARGO,
-        paths=("bench/Cargo.toml", "bench/*.rs"),
+        paths=(
+            "bench/Cargo.toml",
+            "bench/*.rs",
+            "bench/*.sql",
+            "bench/instances",
+            "bench/slt",
+            "crates/kernels/src",
+            "crates/sim/src",
+            "starling/src",
+        ),
     ),
     Step(
         "rehearsal",
@@ -226,6 +236,8 @@ OPTIONAL = [
         paths=(
             "python/tests/dask_compat/dask_suites.py",
             "python/tests/*_plugin.py",
+            "python/starling/_dask_hooks",
+            "python/starling/_graph",
             *(f"python/tests/*/test_{name}.py" for name in ("dask", "datasets", "library_calls")),
         ),
     ),
@@ -249,7 +261,7 @@ OPTIONAL = [
         "python/versions/check oldest",
         needs=FULL,
         locks=("python3.10",),
-        paths=(".ci/pins/oldest-versions.txt", "python/versions", "python/starling/_dask_compat"),
+        paths=(".ci/pins/oldest-versions.txt", *VERSION_PATHS),
     ),
     Step(
         "engine-versions",
@@ -259,7 +271,8 @@ OPTIONAL = [
         locks=("python3.10",),
         paths=(
             ".ci/pins/engine-versions.txt",
-            "python/versions",
+            *VERSION_PATHS,
+            "python/starling/_frames",
         ),
     ),
     Step(
@@ -267,7 +280,7 @@ OPTIONAL = [
         "Python's tests with Python 3.14 and the newest Dask, pandas and xarray",
         "python/versions/check newest",
         needs=FULL,
-        paths=("python/versions",),
+        paths=(*VERSION_PATHS, "python/starling"),
     ),
     Step(
         "htcondor",

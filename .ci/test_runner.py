@@ -78,9 +78,11 @@ def test_an_optional_step_starts_only_if_its_recorded_time_ends_before_minute_75
     assert left_out.split()[:2] == ["long", "Tests:"]
 
 
-def test_an_optional_step_that_overruns_is_stopped_and_does_not_pass() -> None:
+@pytest.mark.parametrize(("hang_seconds", "verdicts"), [(600, []), (0, ["FAILED"])])
+def test_an_optional_step_that_overruns_is_stopped_and_fails_if_it_hangs(hang_seconds, verdicts) -> None:
     step = Step("endless", "", "sleep 600")
-    assert pool.run_steps([step], {step: pool.Deadline(start=time.monotonic() + 600, end=0)}) == []
+    deadline = pool.Deadline(start=time.monotonic() + 600, end=0, hang_seconds=hang_seconds)
+    assert [outcome.verdict for outcome in pool.run_steps([step], {step: deadline})] == verdicts
 
 
 def test_times_add_up_by_package_and_file() -> None:

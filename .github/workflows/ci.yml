@@ -51,7 +51,8 @@ jobs:
       # Some tests need root. In their user namespaces, even root cannot enter the home folder of another user.
       - name: Test
         env:
-          STARLING_CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
+          # A push has no base, since the previous one may have failed.
+          STARLING_CI_BASE: ${{ github.event.pull_request.base.sha }}
         run: |
           sudo cp -R . /opt/starling
           sudo chown -R root: "$STARLING_CACHE"

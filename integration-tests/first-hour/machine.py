@@ -1,6 +1,7 @@
 """A newcomer's machine: an empty home folder, and namespaces that contain the pages' fixed ports and their `pkill`."""
 
 import os
+import shutil
 import subprocess
 import time
 
@@ -87,7 +88,8 @@ class Machine:
         """Runs a command that needs the toolchain or a registry, and therefore the real home folder and network."""
         environment = {name: value for name, value in os.environ.items() if not name.startswith(("STARLING", "PYTHON"))}
         environment.pop("CARGO_TARGET_DIR", None)
-        environment["PIP_CONSTRAINT"] = PINS.as_uri()
+        # pip splits this at spaces, which the path of the clone may have.
+        environment["PIP_CONSTRAINT"] = str(shutil.copy(PINS, self.home))
         return self._spawn(self._shell(command), environment).finish(BUILD_TIMEOUT_SECONDS)
 
     def _shell(self, command):

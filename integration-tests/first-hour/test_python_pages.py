@@ -142,6 +142,7 @@ def test_the_first_example_inside_a_dask_cluster(reader):
     reader.setup.append(
         f"export PIP_PREFIX={prefix} PYTHONPATH={prefix}/lib/python3.{sys.version_info.minor}/site-packages"
     )
+    reader.setup.append("export PIP_IGNORE_INSTALLED=1")
     reader.build(section.block("sh"))
     (reader.folder / "example.py").write_text(section.block("python"))
     assert "6" in reader.run("python example.py").splitlines()

@@ -19,7 +19,7 @@ def test_the_example(machine, clone):
     (command,) = README["In Rust"].commands()
     assert RUST_PAGE["An example"].commands() == [command]
     machine.folder = clone
-    assert " posts" in machine.build(command)
+    assert "mean score" in machine.build(command)
 
 
 def test_the_web_shop_survives_a_kill(machine, clone):

@@ -22,6 +22,8 @@ from starling import Client, TaskTimeout, get_worker
 from starling._graph.fusion import find_groups
 from starling._graph.target import Target
 
+pytestmark = pytest.mark.own_cluster
+
 da = pytest.importorskip("dask.array")
 
 SEEDS = range(int(os.environ.get("FUSION_SEEDS", "4")))

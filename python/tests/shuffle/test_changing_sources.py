@@ -54,7 +54,7 @@ class Cluster:
 
 
 @pytest.fixture(scope="module")
-def shared_cluster(program: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def module_cluster(program: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     nodes = Nodes(program, tmp_path_factory.mktemp("nodes"))
     try:
         nodes.start_scheduler()
@@ -67,11 +67,11 @@ def shared_cluster(program: str, tmp_path_factory: pytest.TempPathFactory) -> It
 
 
 @pytest.fixture
-def cluster(shared_cluster: Cluster) -> Iterator[Cluster]:
-    shared_cluster.add_victim()
-    yield shared_cluster
-    if shared_cluster.victim in shared_cluster.nodes.processes:
-        shared_cluster.kill_victim()
+def cluster(module_cluster: Cluster) -> Iterator[Cluster]:
+    module_cluster.add_victim()
+    yield module_cluster
+    if module_cluster.victim in module_cluster.nodes.processes:
+        module_cluster.kill_victim()
 
 
 @pytest.fixture

@@ -26,7 +26,7 @@ from starling._shuffle.frames import planning
 from starling._shuffle.frames.tasks import Shuffle, _agrees_with_dask
 from starling.errors import StarlingError
 
-pytestmark = pytest.mark.full_program
+pytestmark = [pytest.mark.full_program, pytest.mark.own_cluster]
 
 ROWS, SOURCES = 600, 8
 needs_expressions = pytest.mark.skipif(bool(find_outdated_package()), reason="dask: slices need Dask 2025.4")
