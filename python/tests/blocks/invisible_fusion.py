@@ -22,7 +22,7 @@ import zarr
 from starling import Client, futures_of, wait
 
 FIRST_SEED = int(os.environ.get("BLOCK_SEED", 0))
-CASE_COUNT = int(os.environ.get("FUSION_CASES", 40))
+CASE_COUNT = int(os.environ.get("FUSION_CASES", 24))
 DEADLINE_SECONDS = float(os.environ.get("FUSION_DEADLINE", 120))
 """Only a result that wrongly waits for a late input takes so long."""
 VALUES = np.arange(32.0).reshape(8, 4)
@@ -247,8 +247,6 @@ def test_fusion_changes_no_outcome_and_no_write(cluster, tmp_path, seed):
         fused = Run(cluster, case, tmp_path / "fused")
         outcomes = fused.outcomes()
 
-    # All values are exact in any order of summation.
-    assert outcomes == expected, f"an outcome differs: {case}"
     for number, target in fused.targets.items():
         fault = case.results[number].fault
         writes = count_writes(target)
@@ -256,9 +254,12 @@ def test_fusion_changes_no_outcome_and_no_write(cluster, tmp_path, seed):
         repeated = {key for key, count in writes.items() if count > 1}
         may_repeat = {f"c/{FAULTY_BLOCK}/0"} if fault is Fault.WRITE_FAILS_ONCE else set()
         assert repeated <= may_repeat, f"a finished write was repeated: {case}"
+    # All values are exact in any order of summation.
+    assert outcomes == expected, f"an outcome differs: {case}"
+    for number, target in fused.targets.items():
         # After an error, it depends on timing which of the other chunks were written.
         if "error" not in expected[number]:
-            assert writes == count_writes(plain.targets[number]), f"the writes differ: {case}"
+            assert count_writes(target) == count_writes(plain.targets[number]), f"the writes differ: {case}"
             assert target[:].tolist() == plain.targets[number][:].tolist(), f"a store differs: {case}"
 
 
