@@ -18,8 +18,8 @@ class RuleFailed(Declined):
     """A rule has failed its check, or has raised an unexpected error."""
 
 
-class WriteFailed(Exception):
-    """A rule has begun to write, so the original must not repeat that. The task fails with the store's error."""
+class StoreFailed(Exception):
+    """A request to a store has failed. The original would repeat it, so the task fails with the store's error."""
 
     def __init__(self, error: Exception) -> None:
         super().__init__(error)

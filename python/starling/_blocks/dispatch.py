@@ -16,11 +16,12 @@ import numpy as np
 from starling._blocks import checks
 from starling._blocks.comparison import OriginalCall, difference
 from starling._blocks.counts import CallKind, Outcome
-from starling._blocks.decline import Declined, RuleFailed, WriteFailed, require
+from starling._blocks.decline import Declined, RuleFailed, StoreFailed, is_dry_run, require
 from starling._blocks.engine.lazy import Lazy
 from starling._blocks.engine.passes import can_report_errors, force
 from starling._blocks.rules.declaring import Original
 from starling._blocks.rules.partials import COMPOSED, reduces_concatenation
+from starling._blocks.rules.storage import Encoded
 from starling._dask_compat.block_functions import is_toolz
 from starling._dask_compat.known_functions import Access, KnownFunction, Role, Rule, record_of
 from starling.errors import FutureCancelledError, NativeError
@@ -48,7 +49,7 @@ class Dispatcher:
         record = COMPOSED if reduces_concatenation(function) else record_of(function)
         try:
             result = self._offer(record, function, args, kwargs)
-        except WriteFailed as failure:
+        except StoreFailed as failure:
             raise failure.error from failure.error.__cause__
         except Declined as declined:
             outcome: Outcome = "failed" if isinstance(declined, RuleFailed) else "declined"
@@ -88,7 +89,7 @@ class Dispatcher:
         checks.require_checked(record, function.first.func if record is COMPOSED else function)
         try:
             result = self._apply(rule, function, args, kwargs)
-        except (Declined, FutureCancelledError, MemoryError, NativeError, Warning, WriteFailed):
+        except (Declined, FutureCancelledError, MemoryError, NativeError, Warning, StoreFailed):
             raise
         except Exception as error:
             require(_takes_arguments(rule, args, kwargs), "the call has other arguments than the native form")
@@ -103,7 +104,13 @@ class Dispatcher:
         return result
 
     def _apply(self, rule: Rule, function: Original, args: Sequence[object], kwargs: Mapping[str, object]) -> object:
-        return rule.replace(function, *args, **kwargs)
+        result = rule.replace(function, *args, **kwargs)
+        if type(result) is not Encoded:
+            return result
+        block: object = result.block
+        for decoder in result.decoders:
+            block = self.call(decoder, [block], {})
+        return block if type(block) is Lazy or is_dry_run() else np.asarray(block)
 
     def _call_original(self, function: Original, args: Sequence[object], kwargs: Mapping[str, object]) -> object:
         original = _with_computed_arguments(function, args, kwargs)

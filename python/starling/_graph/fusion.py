@@ -3,7 +3,7 @@
 Output sizes are unknown, so only a group's first step may have external inputs. The group then runs where and when that
 step would, and transfers no additional data.
 
-A retry repeats all steps. So a known write is the last step of its group, and does not follow a read.
+A retry repeats all steps, so `retry_safety.py` decides which may be joined.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from typing import Any, Final
 
 from dask import config
 
-from starling._dask_compat.effects import Effect, EffectFinder
 from starling._dask_compat.graphs import TASK_CLASSES, Alias
 from starling._graph.graph import PLACEMENT_OPTIONS, STEP_OPTIONS, TaskGraph
+from starling._graph.retry_safety import RetrySafety
 from starling._graph.target import Target
 
 _STEPS_MAX: Final = 16
@@ -71,36 +71,10 @@ def fuse_tasks(graph: TaskGraph, target: Target) -> None:
     ends = graph.outputs | graph.checkpoints
     if own_options:
         # A group ends where the options change.
-        options_of = own_options.get
-        ends |= {it for key, sources in inputs.items() for it in sources if options_of(it) != options_of(key)}
+        for key, sources in inputs.items():
+            ends.update(source for source in sources if own_options.get(source) != own_options.get(key))
     count_threads = functools.cache(target.expected_threads)
-    graph.groups = find_groups(inputs, fusible, ends, count_threads)
-    while cuts := _find_cuts_at_writes(graph, inputs):
-        ends |= cuts
-        graph.groups = find_groups(inputs, fusible, ends, count_threads)
-
-
-def _find_cuts_at_writes(graph: TaskGraph, inputs: Mapping[Any, Collection[Any]]) -> set[Any]:
-    """The inner steps of `graph.groups` at which a group has to end."""
-    finder = EffectFinder()
-    # One task of a layer tells whether its tasks write.
-    examples = {step[0]: step for step in itertools.chain.from_iterable(graph.groups.values())}
-    writing_layers = {layer for layer, step in examples.items() if finder.of_task(graph.nodes[step]) is Effect.WRITES}
-    if not writing_layers:
-        return set()
-
-    def may_read_target(step: Any) -> bool:
-        effect = finder.of_task(graph.nodes[step])
-        # Arrays are updated in place, and any function may read one. Frames and bags are written to new files.
-        return effect is Effect.READS or (effect is not Effect.COMPUTES and graph.block_bytes > 0)
-
-    cuts: set[Any] = set()
-    for *inner, last in graph.groups.values():
-        cuts.update(step for step in inner if step[0] in writing_layers)
-        # If the write fails halfway, its retry must get the same block, and not read what it has changed.
-        if last[0] in writing_layers and any(map(may_read_target, inner)):
-            cuts.update(inputs[last])
-    return cuts
+    graph.groups = find_groups(inputs, fusible, ends, count_threads, RetrySafety(graph).may_join)
 
 
 def _inputs_of_tasks(graph: TaskGraph) -> dict[Any, Collection[Any]]:
@@ -115,7 +89,11 @@ def _inputs_of_tasks(graph: TaskGraph) -> dict[Any, Collection[Any]]:
 
 
 def find_groups(
-    inputs: Mapping[Any, Collection[Any]], fusible: set[Any], wanted: Collection[Any], count_threads: Callable[[], int]
+    inputs: Mapping[Any, Collection[Any]],
+    fusible: set[Any],
+    wanted: Collection[Any],
+    count_threads: Callable[[], int],
+    may_join: Callable[[list[list[Any]], Any], bool] = lambda branches, key: True,
 ) -> dict[Any, list[Any]]:
     """The steps of each group in order, by the key of the last.
 
@@ -143,7 +121,8 @@ def find_groups(
         steps = [step for branch in branches for step in branch]
         if len(steps) >= _STEPS_MAX:
             continue
-        if len(branches) == 1 or (all(map(is_chain_from_root, branches)) and is_wide(key[0])):
+        is_worthwhile = len(branches) == 1 or (all(map(is_chain_from_root, branches)) and is_wide(key[0]))
+        if is_worthwhile and may_join(branches, key):
             for source in sources:
                 groups.pop(source, None)
             groups[key] = [*steps, key]

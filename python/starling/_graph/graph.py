@@ -121,6 +121,10 @@ class TaskGraph:
         """True if the client releases each output with its last dependent, and not only once all are submitted."""
         return len(self.order) >= _EARLY_RELEASE_TASKS_MIN or bool(self.wide_layers)
 
+    @property
+    def has_retries(self) -> bool:
+        return bool(self.options.get("retries") or self.annotations.get("retries"))
+
     def task_key(self, key: Key) -> Key:
         """The key under which a node runs. Dask names a chain after all its layers."""
         return node.fused_key() if type(node := self.nodes.get(key)) is ChainTask else key

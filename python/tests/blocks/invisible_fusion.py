@@ -25,8 +25,7 @@ FIRST_SEED = int(os.environ.get("BLOCK_SEED", 0))
 CASE_COUNT = int(os.environ.get("FUSION_CASES", 24))
 DEADLINE_SECONDS = float(os.environ.get("FUSION_DEADLINE", 120))
 """Only a result that wrongly waits for a late input takes so long."""
-VALUES = np.arange(32.0).reshape(8, 4)
-CHUNKS = (2, 4)
+VALUES = np.arange(64.0).reshape(16, 4)
 FAULTY_BLOCK = 2
 
 
@@ -55,6 +54,10 @@ class Case:
     method: str
     retries: int
     optimizes: bool
+    chunks: tuple[int, int]
+    """With 16 blocks, the first level of a reduction is fused too."""
+    logs_writes: bool
+    """Otherwise the writes are native, and only the values of an update show a repetition."""
 
 
 def generate_case(seed):
@@ -75,7 +78,9 @@ def generate_case(seed):
         if method != "dask.compute":
             faults += [Fault.READ_FAILS, Fault.INPUT_FAILS, Fault.INPUT_IS_LATE, Fault.CANCELLED]
         results.append(Result(rng.choice(["read", "shifted", "anomaly"]), sink, rng.choice(faults)))
-    return Case(results, method, rng.choice([0, 1, 1, 2]), optimizes)
+    retries = rng.choice([0, 1, 1, 2])
+    chunks = (rng.choice([1, 4, 4]), 4)
+    return Case(results, method, retries, optimizes, chunks, logs_writes=rng.random() < 0.7)
 
 
 def is_first_time(marker):
@@ -96,7 +101,8 @@ class FaultySource:
         self.marker = marker
 
     def __getitem__(self, index):
-        is_faulty_block = index[0].start == FAULTY_BLOCK * CHUNKS[0]
+        rows = range(len(VALUES))[index[0]]
+        is_faulty_block = rows and rows.start == FAULTY_BLOCK * len(rows)
         if is_faulty_block and (self.fault is Fault.READ_FAILS or is_first_time(self.marker)):
             if self.fault is Fault.READ_CRASHES_ONCE:
                 os.kill(os.getpid(), signal.SIGKILL)
@@ -115,10 +121,12 @@ class LoggingStore(zarr.storage.LocalStore):
             raise ConnectionError("injected")
 
 
-def open_target(path, fault):
+def open_target(path, chunks, fault, logs_writes=True):
     if not path.exists():
-        zarr.create_array(path, shape=VALUES.shape, chunks=CHUNKS, dtype=VALUES.dtype, fill_value=-1)
+        zarr.create_array(path, shape=VALUES.shape, chunks=chunks, dtype=VALUES.dtype, fill_value=-1)
     path.with_suffix(".log").touch()
+    if not logs_writes:
+        return zarr.open_array(path)
     store = LoggingStore(path)
     store.fails_once = fault is Fault.WRITE_FAILS_ONCE
     return zarr.open_array(store)
@@ -150,8 +158,8 @@ class Run:
         self.case = case
         self.folder = folder
         self.targets = {}
-        source = zarr.create_array(folder / "source", data=VALUES, chunks=CHUNKS)
-        read = da.from_array(source, CHUNKS, name=False)
+        source = zarr.create_array(folder / "source", data=VALUES, chunks=self.case.chunks)
+        read = da.from_array(source, self.case.chunks, name=False)
         if any(result.fault is Fault.CANCELLED for result in case.results):
             # No result begins before the cancellations have arrived.
             read = read * self._late_row("start")
@@ -170,12 +178,12 @@ class Run:
         array = self._inject(array, number, result.fault)
         if result.sink in ("store", "update"):
             return self._store(array, number, result, return_stored=False)
-        return {"mean": array.mean(0), "rows": array.max(1), "blocks": array}[result.sink]
+        return {"mean": array.mean(0, split_every=2), "rows": array.max(1), "blocks": array}[result.sink]
 
     def _inject(self, array, number, fault):
         marker = self.folder / f"fault-{number}"
         if fault in (Fault.READ_FAILS, Fault.READ_FAILS_ONCE, Fault.READ_CRASHES_ONCE):
-            return array + da.from_array(FaultySource(fault, marker), CHUNKS, name=False)
+            return array + da.from_array(FaultySource(fault, marker), self.case.chunks, name=False)
         if fault is Fault.INPUT_FAILS:
             return array + as_row(dask.delayed(fail)(marker))
         if fault is Fault.INPUT_IS_LATE:
@@ -184,7 +192,7 @@ class Run:
 
     def _store(self, array, number, result, return_stored):
         name = "source" if result.sink == "update" else f"target-{number}"
-        self.targets[number] = open_target(self.folder / name, result.fault)
+        self.targets[number] = open_target(self.folder / name, self.case.chunks, result.fault, self.case.logs_writes)
         return da.store(array, self.targets[number], lock=False, compute=False, return_stored=return_stored)
 
     def outcomes(self):
@@ -271,8 +279,8 @@ def test_a_chain_of_tasks_is_not_fused_across_an_update_in_place(cluster, tmp_pa
             raise ConnectionError("injected")
         return block
 
-    source = zarr.create_array(tmp_path / "source", data=VALUES, chunks=CHUNKS)
-    target = open_target(tmp_path / "source", Fault.WRITE_FAILS_ONCE)
+    source = zarr.create_array(tmp_path / "source", data=VALUES, chunks=(4, 4))
+    target = open_target(tmp_path / "source", source.chunks, Fault.WRITE_FAILS_ONCE)
     stored = da.store(da.from_zarr(source) + 273, target, lock=False, compute=False, return_stored=True)
     settings = {} if size_min is None else {"starling.native-min-size": size_min}
     with dask.config.set({"starling.native": native, **settings}):

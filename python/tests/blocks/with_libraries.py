@@ -123,6 +123,13 @@ def test_explain_predicts_writes_and_makes_none(tmp_path, options, lock, verdict
     assert_explain_agrees_with_run(write)
 
 
+def test_explain_predicts_the_decoders_of_a_read(tmp_path):
+    encoding = {"v": {"chunks": (100, 300), "dtype": "i2", "scale_factor": 0.5, "_FillValue": -1}}
+    xr.Dataset({"v": (("t", "x"), np.ones((400, 300)))}).to_zarr(tmp_path, encoding=encoding, consolidated=False)
+    text = assert_explain_agrees_with_run(xr.open_zarr(tmp_path, consolidated=False).v.max("t"))
+    assert "apply_mask (4)" in text.partition("runs as it is")[0]
+
+
 def test_a_native_write_that_fails_is_not_repeated_by_the_original(tmp_path, monkeypatch):
     target = zarr.create_array(tmp_path, shape=(4,), chunks=(2,), dtype="f8")
     attempts = []

@@ -179,6 +179,55 @@ def test_a_wide_reduction_has_no_tasks_for_its_leaves(
     assert len(calls) <= 16 + 4 + 2
 
 
+class Logged:
+    """An array that logs each finished access to a row. The first access to two rows fails."""
+
+    shape = (128, 4)
+    dtype = np.dtype(float)
+    ndim = 2
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+
+    def access(self, row: int) -> Any:
+        failing(self.folder / str(row), int(row in (1, 2)))()
+        with (self.folder / "log").open("a") as log:
+            log.write(f"{row}\n")
+        return np.ones((1, 4))
+
+
+class LoggedSource(Logged):
+    def __getitem__(self, index: Any) -> Any:
+        return self.access(index[0].start)
+
+
+class LoggedTarget(Logged):
+    def __setitem__(self, index: Any, block: Any) -> None:
+        self.access(index[0].start)
+
+    def __getitem__(self, index: Any) -> Any:
+        return np.ones((1, 4))
+
+
+@pytest.mark.parametrize("kind", ["function", "source", "store first", "store last"])
+def test_the_retry_of_a_block_repeats_no_effect_of_another(
+    client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    monkeypatch.setattr("starling._os.cpu_count", lambda: 1)
+    ones = da.ones(Logged.shape, chunks=(1, 4))
+    if kind == "function":
+        array = ones.map_blocks(lambda _, block_id: Logged(tmp_path).access(block_id[0]), meta=ones._meta)
+    elif kind == "source":
+        array = da.from_array(LoggedSource(tmp_path), (1, 4), name=False, meta=ones._meta, inline_array=True)
+    else:
+        stored = da.store(ones, LoggedTarget(tmp_path), lock=False, compute=False, return_stored=True)
+        parts = [stored, da.zeros_like(ones)]
+        array = da.concatenate(parts if kind == "store first" else parts[::-1])
+    with dask.config.set({"starling.native-min-size": 0} if kind == "source" else {}):
+        assert list(array.sum(0, split_every=4).compute(scheduler=client, retries=1)) == [128] * 4
+    assert sorted(map(int, (tmp_path / "log").read_text().split())) == list(range(128))
+
+
 def mix(number: int, crash: Path | None, *blocks: Any) -> Any:
     """Adds its inputs up, and overwrites them. With `crash`, it ends its process the first time."""
     total = sum(blocks, np.full(300_000, number)) % 1009

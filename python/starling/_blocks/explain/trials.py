@@ -15,7 +15,7 @@ from starling._blocks.dispatch import NO_RULE, UNKNOWN_CALL, Dispatcher, label_o
 from starling._blocks.engine.lazy import Lazy
 from starling._blocks.explain import stand_ins
 from starling._blocks.explain.stand_ins import UNKNOWN, signature_of, stand_in_for
-from starling._blocks.graph.purity import parts_of
+from starling._blocks.graph.purity import is_known_call, parts_of
 from starling._blocks.program import Call
 from starling._blocks.rules.declaring import Original
 from starling._dask_compat.known_functions import Access, KnownFunction, Role, record_of
@@ -146,7 +146,12 @@ class _DryDispatcher(Dispatcher):
         if any(value is UNKNOWN for value in args):
             self.findings += _undecided(function, _UNKNOWN_INPUT).findings
             return UNKNOWN
-        return super().call(function, args, kwargs)
+        # The decoders of a read are called within it, and have their own conditions.
+        outer_conditions = set(self._undecided)
+        result = super().call(function, args, kwargs)
+        self._undecided.clear()
+        self._undecided.update(outer_conditions)
+        return result
 
     def _offer(
         self, record: KnownFunction | None, function: Any, args: Sequence[object], kwargs: Mapping[str, object]
@@ -161,6 +166,9 @@ class _DryDispatcher(Dispatcher):
         if record is not None and record.role is Role.READS_BLOCK:
             return stand_ins.stand_in_for_read(*args[:2])
         if record is not None and record.access is not Access.NONE:
+            return UNKNOWN
+        # A decoder may be any function.
+        if not is_known_call(function, 0, (), ()):
             return UNKNOWN
         if stand_ins.is_foreign([*args, *kwargs.values()]):
             return UNKNOWN

@@ -13,7 +13,6 @@ from typing import Final
 
 from starling._blocks.graph.code import Step
 from starling._blocks.rules import storage
-from starling._dask_compat.lowered import unwrap_copy
 from starling._graph.graph import Key, TaskGraph, layer_of
 
 _BATCH_MAX: Final = 4
@@ -68,10 +67,9 @@ def _select_remote(graph: TaskGraph, candidates: list[list[Key]], steps: Mapping
 
 
 def _reads_remotely(graph: TaskGraph, step: Step) -> bool:
-    values = [getattr(unwrap_copy(graph.nodes.get(key)), "value", None) for key in step.inputs]
-    values += step.literals
+    values = step.known_values(graph)
     for read in step.code.reads:
-        has_known_arguments = not read.keywords and max(read.operands) < len(values)
+        has_known_arguments = not read.keywords and max(read.operands) < step.code.value_count
         if has_known_arguments and storage.is_remote(*(values[register] for register in read.operands[1:])):
             return True
     return False

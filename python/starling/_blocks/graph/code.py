@@ -12,14 +12,10 @@ from starling._blocks.graph.purity import is_known_call, parts_of
 from starling._blocks.program import UNKNOWN_USES, Call
 from starling._dask_compat.flat_tasks import FlatTask, Kind, Structure, flatten_task
 from starling._dask_compat.graphs import Task
-from starling._dask_compat.known_functions import (
-    Access,
-    Role,
-    record_of,
-)
+from starling._dask_compat.known_functions import Access, Role, record_of
 from starling._dask_compat.lazy_tasks import ChainTask, LayerTask
 from starling._dask_compat.lowered import unwrap_copy
-from starling._graph.graph import Key
+from starling._graph.graph import Key, TaskGraph
 
 
 class Instruction(NamedTuple):
@@ -119,6 +115,11 @@ class Step(NamedTuple):
     inputs: Sequence[Key]
     """The keys of other tasks."""
     literals: Sequence[object]
+
+    def known_values(self, graph: TaskGraph) -> list[object]:
+        """The value of each register, or `None` if it is computed."""
+        inputs = [getattr(unwrap_copy(graph.nodes.get(key)), "value", None) for key in self.inputs]
+        return [*inputs, *self.literals, *[None] * len(self.code.instructions)]
 
 
 class _Wired(NamedTuple):

@@ -7,14 +7,11 @@ results that one task takes get the same number.
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Collection, Hashable, Mapping, Sequence
 from typing import Final
 
 from starling._blocks.graph.code import Code
-from starling._dask_compat.known_functions import (
-    Role,
-)
+from starling._dask_compat.known_functions import Role
 from starling._graph.graph import Key
 
 _SIZE_KEEPING: Final = (Role.READS_BLOCK, Role.GENERATES_BLOCK, Role.KEEPS_SIZE)
@@ -35,18 +32,26 @@ def number_parts(
     for key, own in readers.items():
         for reader in own:
             taken_with.setdefault(reader, []).append(key)
-    region_of = {key: region for region, keys in enumerate(outputs) for key in keys}
+    region_of: dict[Key, int] = {}
+    for region, keys in enumerate(outputs):
+        region_of.update(dict.fromkeys(keys, region))
     numbered: list[dict[int, Key]] = [{} for _ in outputs]
     done: set[Key] = set()
     for first in region_of:
         # One result of each region, among those that readers connect with this one.
-        group, stack = {}, [first]
+        group: dict[int, Key] = {}
+        stack = [first]
         while stack:
-            if (key := stack.pop()) not in done and region_of[key] not in group:
-                group[region_of[key]] = key
-                done.add(key)
-                stack += (other for reader in readers.get(key, ()) for other in taken_with.pop(reader, ()))
-        number = next(free for free in itertools.count() if not any(free in numbered[region] for region in group))
+            key = stack.pop()
+            if key in done or region_of[key] in group:
+                continue
+            group[region_of[key]] = key
+            done.add(key)
+            for reader in readers.get(key, ()):
+                stack += taken_with.pop(reader, ())
+        number = 0
+        while any(number in numbered[region] for region in group):
+            number += 1
         for region, key in group.items():
             numbered[region][number] = key
     # The number of parts must agree too. Regions with far fewer keep their own, and their readers get copies.

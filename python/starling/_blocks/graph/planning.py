@@ -17,6 +17,7 @@ from starling._blocks.graph.ordering import order_by_depth
 from starling._blocks.graph.outcomes import find_borders, number_outcomes
 from starling._blocks.graph.regions import find_regions
 from starling._dask_compat.graphs import TASK_CLASSES, Alias, DataNode
+from starling._dask_compat.sources import Repeat, class_name, repeat_for
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.splitting import selection_of
 
@@ -75,10 +76,20 @@ def plan_fusion(graph: TaskGraph, fusible: Collection[Key], count_threads: Calla
     kept = {*graph.outputs, *graph.splits, *graph.retained, *hoisted}
     # The retry of a region would repeat its write, or read what that has already changed.
     mergeable = {key: steps[key] for key in known if not steps[key].code.writes}
+    if graph.has_retries:
+        mergeable = {key: step for key, step in mergeable.items() if _has_repeatable_reads(graph, step)}
     regions = find_regions(inputs, mergeable, kept | find_borders(inputs, outcomes), graph.block_bytes // 4)
     if count_threads is not None:
         regions = batch_remote_reads(graph, regions, inputs, mergeable, outcomes, count_threads)
     return FusionPlan(steps, inputs, hoisted, kept, regions)
+
+
+def _has_repeatable_reads(graph: TaskGraph, step: Step) -> bool:
+    for read in step.code.reads:
+        source = step.known_values(graph)[read.operands[1]]
+        if class_name(source) != "numpy.ndarray" and repeat_for(source) is Repeat.NOTHING:
+            return False
+    return True
 
 
 def _compile_tasks(graph: TaskGraph) -> dict[Key, Step]:

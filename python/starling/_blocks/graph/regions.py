@@ -18,9 +18,7 @@ from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from typing import Final
 
 from starling._blocks.graph.code import Step
-from starling._dask_compat.known_functions import (
-    Role,
-)
+from starling._dask_compat.known_functions import Role
 from starling._graph.graph import Key
 
 _CALLS_MAX: Final = 1024
@@ -204,10 +202,13 @@ def _contract(
         sources = sorted({regions[key].find() for key in region.inputs}, key=lambda source: source.level)
         chosen = {regions[key].find() for key in candidates_of(region)}
         rise = _GATHER_RISE if region.keys[0] in gathers else 1
-        chosen = chosen if chosen and may_join([*chosen, region]) else set()
+        if chosen and not may_join([*chosen, region]):
+            chosen = set()
+        # A source that stays apart raises the level, which may block further ones.
         while chosen:
             level = max(source.level + (source not in chosen) for source in sources)
-            if not (blocked := {source for source in chosen if _has_dependent_up_to(source, level, chosen)}):
+            blocked = {source for source in chosen if _has_dependent_up_to(source, level, chosen)}
+            if not blocked:
                 break
             chosen -= blocked
         if chosen:

@@ -13,11 +13,7 @@ from starling._blocks.engine.lazy import Array, Block, Lazy, Operation, as_block
 from starling._blocks.engine.passes import force
 from starling._blocks.rules.declaring import Original, example, pure
 from starling._dask_compat import block_functions
-from starling._dask_compat.known_functions import (
-    Example,
-    Role,
-    Rule,
-)
+from starling._dask_compat.known_functions import Example, Role, Rule
 
 OPERATORS: Final[dict[str, np.ufunc]] = {
     "abs": np.absolute,

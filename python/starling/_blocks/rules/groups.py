@@ -35,14 +35,7 @@ from starling._blocks.rules.declaring import Original, example, pure
 from starling._blocks.rules.partials import Stack, keep_lazy
 from starling._dask_compat import block_functions
 from starling._dask_compat.block_functions import helper_of, with_helpers
-from starling._dask_compat.known_functions import (
-    Example,
-    Role,
-    Rounding,
-    Rule,
-    find_function,
-    known_name,
-)
+from starling._dask_compat.known_functions import Example, Role, Rounding, Rule, find_function, known_name
 
 _FOLDS: Final = dict.fromkeys(("len", "sum", "mean", "var", "std"), SUM) | {"min": MIN, "max": MAX}
 _ENGINES: Final = ("flox", "numbagg", "numpy")

@@ -14,10 +14,7 @@ from starling._blocks.decline import require
 from starling._blocks.engine import lazy, passes, steps
 from starling._blocks.engine.lazy import Block, Lazy, LazyList, as_block
 from starling._blocks.rules.declaring import Original, example, pure
-from starling._dask_compat.known_functions import (
-    Role,
-    Rule,
-)
+from starling._dask_compat.known_functions import Role, Rule
 
 
 def make_list(_: Original, *items: object, typ: object = None, constructor: object = None) -> LazyList:
@@ -138,6 +135,8 @@ for _name in "broadcast_to", "expand_dims", "reshape", "squeeze":
     pure("numpy", _name)
 
 # The functions that create blocks.
+pure("dask.array.chunk", "arange")
+pure("dask.array.chunk", "linspace")
 pure("dask.array.random", "_apply_random", role=Role.GENERATES_BLOCK)
 pure("dask.array.random", "_apply_random_func", role=Role.GENERATES_BLOCK)
 pure("dask.array.wrap", "_broadcast_trick_inner", role=Role.KEEPS_SIZE)

@@ -17,13 +17,7 @@ from starling._blocks.engine.folds import fold
 from starling._blocks.engine.lazy import Array, as_block, is_plain
 from starling._blocks.engine.passes import SUM
 from starling._blocks.rules.declaring import Original, example, pure
-from starling._dask_compat.known_functions import (
-    Example,
-    Rounding,
-    Rule,
-    find_function,
-    known_name,
-)
+from starling._dask_compat.known_functions import Example, Rounding, Rule, find_function, known_name
 
 _CONDITION_MAX: Final = 1e6
 """For a worse matrix of terms, the original function decides on its rank."""

@@ -16,15 +16,7 @@ from starling._blocks.engine.lazy import Array, Block, as_block
 from starling._blocks.engine.passes import force
 from starling._blocks.rules.declaring import Original, example, pure
 from starling._dask_compat.block_functions import is_toolz, with_helpers
-from starling._dask_compat.known_functions import (
-    Example,
-    KnownFunction,
-    Role,
-    Rounding,
-    Rule,
-    known_name,
-    record_of,
-)
+from starling._dask_compat.known_functions import Example, KnownFunction, Role, Rounding, Rule, known_name, record_of
 
 
 class Stack:

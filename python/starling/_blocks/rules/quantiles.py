@@ -17,10 +17,7 @@ from starling._blocks.engine import passes, steps
 from starling._blocks.engine.lazy import Array, Block, as_block
 from starling._blocks.rules.declaring import Original, example, pure
 from starling._dask_compat.block_functions import helper_of, with_helpers
-from starling._dask_compat.known_functions import (
-    Example,
-    Rule,
-)
+from starling._dask_compat.known_functions import Example, Rule
 
 
 def dask_nanquantile(original: Original, block: object, q: Any, **options: Any) -> Any:

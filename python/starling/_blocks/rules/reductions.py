@@ -16,13 +16,7 @@ from starling._blocks.engine.folds import axes_of, count_dtype_for, count_true, 
 from starling._blocks.engine.lazy import Array, Block, Partial, as_block, sample_of
 from starling._blocks.engine.passes import MAX, MIN, SUM, Fold, force
 from starling._blocks.rules.declaring import Original, example, pure
-from starling._dask_compat.known_functions import (
-    Example,
-    Rounding,
-    Rule,
-    find_function,
-    known_name,
-)
+from starling._dask_compat.known_functions import Example, Rounding, Rule, find_function, known_name
 
 _PRODUCT: Final = Fold(4)
 _COLUMNS_MIN: Final = 256

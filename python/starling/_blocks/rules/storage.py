@@ -7,23 +7,14 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
-from starling._blocks import checks
 from starling._blocks.chunks.netcdf_variables import NetcdfChunks
 from starling._blocks.chunks.zarr_arrays import ZarrChunks, class_name
-from starling._blocks.decline import Declined, WriteFailed, is_dry_run, require, require_values
-from starling._blocks.engine import passes, steps
-from starling._blocks.engine.lazy import Array, Block, Lazy, as_block
+from starling._blocks.decline import Declined, StoreFailed, is_dry_run, require, require_values
+from starling._blocks.engine import steps
+from starling._blocks.engine.lazy import Array, Block, DType, as_block
 from starling._blocks.rules.declaring import Original, example, pure
 from starling._dask_compat import block_functions
-from starling._dask_compat.known_functions import (
-    Check,
-    Example,
-    Role,
-    Rule,
-    add_rule,
-    file_functions,
-    record_of,
-)
+from starling._dask_compat.known_functions import Check, Example, Role, Rule, add_rule, file_functions
 from starling.errors import FutureCancelledError
 
 _NETCDF_WRAPPERS: Final = ("xarray.NetCDF4ArrayWrapper", "xarray.H5NetCDFArrayWrapper")
@@ -34,17 +25,27 @@ class Read(NamedTuple):
     chunks: ZarrChunks | NetcdfChunks
     selection: Any
     decoders: list[Callable[[Any], Any]]
-    """xarray's functions of the stored values, the last one first."""
+    """xarray's functions of the stored values, in the order of their calls."""
+    dtype: DType
+    """That of the stored values."""
+
+
+class Encoded(NamedTuple):
+    """The result of a read. Its decoders are calls like any other, with their own rules and counts."""
+
+    block: Array
+    decoders: list[Callable[[Any], Any]]
 
 
 def plan_read(source: Any, index: Any, asarray: bool = True, lock: Any = None) -> Read:
     require(asarray and not lock, "the read has a lock of the program")
     require(type(index) is tuple and all(type(item) in (int, slice) for item in index), "the selection is not basic")
     if class_name(source) == "zarr.Array":
-        return Read(ZarrChunks(source), index, [])
+        return Read(ZarrChunks(source), index, [], source.dtype)
     require(class_name(source) == _TRANSPARENT_WRAPPERS[0], f"the source is a {type(source).__name__}")
-    require(not (reason := block_functions.why_unknown("xarray")), str(reason))
-    wrapper, decoders = source, []
+    reason = block_functions.why_unknown("xarray")
+    require(not reason, str(reason))
+    wrapper = source
     while class_name(wrapper) != "xarray.LazilyIndexedArray":
         require(
             class_name(wrapper) in (*_TRANSPARENT_WRAPPERS, "xarray.ElementwiseFunctionArray"),
@@ -53,20 +54,23 @@ def plan_read(source: Any, index: Any, asarray: bool = True, lock: Any = None) -
         wrapper = wrapper.array
     # Only now is it known that indexing reads nothing.
     wrapper = source[index]
+    decoders: list[Callable[[Any], Any]] = []
     while class_name(wrapper) != "xarray.LazilyIndexedArray":
-        decoders += [] if class_name(wrapper) in _TRANSPARENT_WRAPPERS else [wrapper.func]
+        if class_name(wrapper) not in _TRANSPARENT_WRAPPERS:
+            decoders.insert(0, wrapper.func)
         wrapper = wrapper.array
-    if class_name(backend := wrapper.array) == "xarray.ZarrArrayWrapper":
-        return Read(ZarrChunks(block_functions.zarr_array_of(backend)), wrapper.key.tuple, decoders)
+    backend = wrapper.array
+    if class_name(backend) == "xarray.ZarrArrayWrapper":
+        return Read(ZarrChunks(block_functions.zarr_array_of(backend)), wrapper.key.tuple, decoders, backend.dtype)
     require(class_name(backend) in _NETCDF_WRAPPERS, f"xarray reads through a {type(backend).__name__}")
-    return Read(NetcdfChunks(backend), wrapper.key.tuple, decoders)
+    return Read(NetcdfChunks(backend), wrapper.key.tuple, decoders, backend.dtype)
 
 
 def announce(*args: Any) -> bool:
     """Announces a read to the task's fetcher. False if its source is not fetched ahead."""
     try:
-        chunks, selection, _ = plan_read(*args)
-        return isinstance(chunks, ZarrChunks) and chunks.announce(selection)
+        plan = plan_read(*args)
+        return isinstance(plan.chunks, ZarrChunks) and plan.chunks.announce(plan.selection)
     except FutureCancelledError:
         raise
     except Exception:
@@ -83,26 +87,15 @@ def is_remote(*args: Any) -> bool:
     return isinstance(chunks, ZarrChunks) and chunks.is_remote
 
 
-def read(_: Original, source: Any, index: Any, asarray: bool = True, lock: object = None) -> Block:
-    chunks, selection, decoders = plan_read(source, index, asarray, lock)
-    if is_dry_run():
-        chunks.check_read(selection)
-        return np.zeros(np.broadcast_to(False, source.shape)[index].shape, source.dtype)
-    block: object = chunks.read(selection)
-    for decoder in reversed(decoders):
-        try:
-            block = _decode(decoder, block)
-        except Declined:
-            block = decoder(passes.force(block))
-    return block if type(block) is Lazy else np.asarray(block)
-
-
-def _decode(decoder: Any, block: object) -> object:
-    record = record_of(getattr(decoder, "func", None))
-    if record is None or record.rule is None or record.package != "xarray" or decoder.args:
-        raise Declined("the decoder is not known")
-    checks.require_checked(record, decoder.func)
-    return record.rule.replace(decoder.func, block, **decoder.keywords)
+def read(_: Original, source: Any, index: Any, asarray: bool = True, lock: object = None) -> Encoded:
+    plan = plan_read(source, index, asarray, lock)
+    if not is_dry_run():
+        return Encoded(plan.chunks.read(plan.selection), plan.decoders)
+    plan.chunks.check_read(plan.selection)
+    if isinstance(plan.chunks, NetcdfChunks):
+        require_values(False, "a chunk is missing or uncompressed, or that xarray has the file open in that process")
+    shape = np.broadcast_to(False, source.shape)[index].shape
+    return Encoded(np.zeros(shape, plan.dtype), plan.decoders)
 
 
 def _mask(_: Original, block: Block, encoded_fill_values: Any, decoded_fill_value: Any, dtype: Any) -> Block:
@@ -147,7 +140,7 @@ def write(
     except Declined:
         raise
     except Exception as error:
-        raise WriteFailed(error) from error
+        raise StoreFailed(error) from error
 
 
 def _write_example(_: Original, block: Array) -> Example:

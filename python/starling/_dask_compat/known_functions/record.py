@@ -36,7 +36,7 @@ class Source(enum.Enum):
 
 
 class Role(enum.Enum):
-    """What fusion expects of the cost of a call, and of the size of its result. No result depends on this."""
+    """What fusion expects of a call: its cost, the size of its result, and whether tasks may share it."""
 
     OTHER = enum.auto()
     READS_BLOCK = enum.auto()
