@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import sys
+import tempfile
 from typing import Any, Final
 
 INHERITED_CONFIG_VARIABLE: Final = "DASK_INTERNAL_INHERIT_CONFIG"
@@ -36,6 +37,11 @@ def running_asyncio_loop() -> object:
 def run_exit_handlers() -> None:
     """Runs and removes the handlers of `atexit`."""
     atexit._run_exitfuncs()
+
+
+def temporary_names_class() -> Any:
+    """The class of the objects that draw names of temporary files, each from its generator `rng`."""
+    return vars(tempfile)["_RandomNameSequence"]
 
 
 def is_class_by_value(cls: type) -> bool:

@@ -1,8 +1,8 @@
 """The fork server imports packages once, and forks the processes of tasks. `crates/pyhost/src/fork_server.rs` has the
 protocol.
 
-It runs no code of the user, opens no file of data, and has no threads. So a child differs from a new process only in
-the modules that it has.
+It runs no task, and forks only if the imports have left no thread, open file or random generator. So a child differs
+from a new process only in the modules that it has.
 """
 
 from __future__ import annotations
@@ -19,18 +19,16 @@ import struct
 import sys
 import warnings
 from collections.abc import Callable
-from pathlib import Path
-from typing import Final
+from typing import Final, NoReturn
 
 from starling import _os
 from starling._clusters.deploy.program import IMPORTS_VARIABLE
+from starling._worker.fork_hazards import ForkHazards
 
 assert sys.platform == "linux"
 
 _IGNORED_SIGNALS: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2, signal.SIGXCPU)
 """A batch system sends these to all processes of a job, whose tasks may then still finish."""
-_FORK_SAFE_THREAD: Final = "jemalloc_bg_thd"
-"""PyArrow's allocator starts it, and handles forks."""
 
 
 def serve(node: socket.socket) -> socket.socket:
@@ -41,19 +39,17 @@ def serve(node: socket.socket) -> socket.socket:
         flags = fcntl.fcntl(node, fcntl.F_GETFL)
         _os.kill_group_on_close(node.fileno())
         os.close(_os.open_pidfd(os.getpid()))
-        for name in os.environ[IMPORTS_VARIABLE].split(","):
-            with contextlib.suppress(ModuleNotFoundError):
-                importlib.import_module(name.strip())
-        threads = [(it / "comm").read_text().strip() for it in Path("/proc/self/task").iterdir()]
-        if len(threads) - threads.count(_FORK_SAFE_THREAD) > 1:
-            os._exit(0)
+        hazards = ForkHazards()
+        _import_packages()
+        if (hazard := hazards.find()) is not None:
+            _refuse(hazard)
         # The children share these pages until they write to them, as a collection would.
         gc.freeze()
         sys.stdout.flush()
         fcntl.fcntl(node, fcntl.F_SETFL, flags)
         node.sendall(b"\1")
     except Exception:
-        # The node starts processes by themselves, where a task reports the error of an import.
+        # The kernel is too old, or the node has exited.
         os._exit(0)
     slot_socket = _Server(node).run()
     for number, handler in handlers.items():
@@ -61,6 +57,28 @@ def serve(node: socket.socket) -> socket.socket:
     if (random := sys.modules.get("numpy.random")) is not None:
         random.seed()
     return slot_socket
+
+
+def _import_packages() -> None:
+    for name in os.environ[IMPORTS_VARIABLE].split(","):
+        try:
+            importlib.import_module(name.strip())
+        except ModuleNotFoundError:
+            continue
+        except Exception as error:
+            _refuse(f"raised {error!r}")
+
+
+def _refuse(reason: str) -> NoReturn:
+    """Exits, so that the node starts each process by itself."""
+    setting = f"{IMPORTS_VARIABLE}={os.environ[IMPORTS_VARIABLE]}"
+    print(
+        f"starling: the processes of tasks are not forked, since the imports of {setting} have {reason}. "
+        "For a faster start, list only the modules that do not.",
+        file=sys.stderr,
+        flush=True,
+    )
+    os._exit(0)
 
 
 class _Server:

@@ -10,7 +10,7 @@ import pytest
 from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, KilledWorker
-from starling._clusters.deploy.program import shared_imports
+from starling._clusters.deploy.program import _FORK_SAFE, shared_imports
 
 pytestmark = pytest.mark.linux_only
 
@@ -68,13 +68,28 @@ def test_after_a_restart_or_with_own_variables_a_process_starts_by_itself():
 
 
 @pytest.mark.parametrize(
-    "source", ["import threading, time; threading.Thread(target=time.sleep, args=(99,)).start()", "1 / 0"]
+    ("source", "reason"),
+    [
+        ("import threading, time; threading.Thread(target=time.sleep, args=(99,)).start()", "started a thread"),
+        ("1 / 0", "raised ZeroDivisionError"),
+        ("import numpy; models = [{'noise': numpy.random.default_rng().normal}]", "created a random generator"),
+        ("import random; draw = random.Random().random", "created a random generator"),
+        ("import numpy; numpy.random.seed(1)", "seeded or used a global random generator"),
+        ("table = open(__file__)", "unsafe.py' open"),
+        ("import mmap; scratch = mmap.mmap(-1, 4096)", "mapped shared memory"),
+    ],
 )
-def test_a_package_that_starts_a_thread_or_fails_is_not_forked(source, tmp_path, monkeypatch):
+def test_a_package_that_leaves_state_or_fails_is_not_forked(source, reason, tmp_path, monkeypatch, capfd):
     (tmp_path / "unsafe.py").write_text(source)
     monkeypatch.syspath_prepend(tmp_path)
     with start("numpy.random,unsafe") as client:
         assert client.submit(describe).result()[1] is False
+    assert reason in capfd.readouterr().err
+
+
+def test_the_default_packages_are_forked():
+    with start(",".join(["dask.array", *_FORK_SAFE, "zarr", "flox.xarray", "starling._blocks.interpreter"])) as client:
+        assert client.submit(describe).result()[1] is True
 
 
 def test_a_program_with_arrays_shares_their_packages_unless_those_have_threads(monkeypatch):
