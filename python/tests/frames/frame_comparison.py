@@ -5,8 +5,10 @@ from unittest import mock
 
 import numpy as np
 import pandas as pd
+from frame_exemptions import Exemption, applied
 
-TOLERANCES = {"float32": 1e-4, "float64": 1e-9, "Float64": 1e-9}
+DOUBLE_TOLERANCE = 1e-9
+TOLERANCES = {"float32": 1e-4, "float64": DOUBLE_TOLERANCE, "Float64": DOUBLE_TOLERANCE}
 """Sums of floats depend on the order of their terms."""
 CONTAINERS = (pd.DataFrame, pd.Series, pd.Index)
 
@@ -47,13 +49,18 @@ def strict_difference(actual: Any, expected: Any) -> Difference | None:
             return Difference("partitions", f"{sizes} rows instead of {expected_sizes}")
         # For an empty result Dask may return `meta`, which has integers where its own rows have floats.
         rows = next((it for it in expected if len(it) and isinstance(it, (pd.DataFrame, pd.Series))), None)
-        pairs = zip(actual, expected, strict=True)
-        expected = [it if rows is None or len(it) or not _has_gaps_as(own, it, rows) else own for own, it in pairs]
+        expected = list(expected)
+        for number, partition in enumerate(expected):
+            if rows is not None and not len(partition) and _has_gaps_as(actual[number], partition, rows):
+                applied.add(Exemption.EMPTY_META)
+                expected[number] = actual[number]
         return strict_difference(dict(enumerate(actual)), dict(enumerate(expected)))
     if not isinstance(expected, CONTAINERS):
         return strict_difference(pd.Series([actual]), pd.Series([expected]))
     if _type_of(actual) is not _type_of(expected):
         return Difference("dtypes", f"a {type(actual).__name__} instead of a {type(expected).__name__}")
+    if type(actual) is not type(expected):
+        applied.add(Exemption.RANGE_INDEX)
     if _names(actual) != _names(expected):
         return Difference("names", f"{_names(actual)} instead of {_names(expected)}")
     return _row_difference(_as_frame(actual), _as_frame(expected))
@@ -73,24 +80,46 @@ def _type_of(data: Any) -> type:
 
 def difference_from_pandas(actual: Any, expected: Any, has_column_order: bool, has_late_blanks: bool) -> str | None:
     """Like `difference_in_any_order`, but allows for what Dask does not promise."""
-    if expected is pd.NA:
+    if not difference_in_any_order(actual, expected):
+        return None
+    allowed = set(Exemption)
+    if has_column_order:
+        allowed.remove(Exemption.COLUMN_ORDER)
+    if not has_late_blanks:
+        allowed -= {Exemption.LATE_BLANKS, Exemption.EMPTY_LATE_BLANKS}
+    if TOLERANCES["float64"] == DOUBLE_TOLERANCE:
+        allowed.remove(Exemption.DOUBLE_MEAN)
+    if problem := _difference_despite(actual, expected, allowed):
+        return problem
+    # Only those count that are needed.
+    for exemption in Exemption:
+        if not _difference_despite(actual, expected, allowed - {exemption}):
+            allowed.discard(exemption)
+    applied.update(allowed)
+    return None
+
+
+def _difference_despite(actual: Any, expected: Any, allowed: set[Exemption]) -> str | None:
+    if Exemption.NAN_FOR_NA in allowed and expected is pd.NA:
         # Dask's reductions of nullable columns give NaN.
         expected = np.nan
-    if not has_column_order and expected.ndim == 2 and set(actual) == set(expected):
+    if Exemption.COLUMN_ORDER in allowed and isinstance(expected, pd.DataFrame) and set(actual) == set(expected):
         expected = expected[list(actual)]
-    if all(isinstance(it, pd.DataFrame) for it in (actual, expected)):
+    if Exemption.OBJECT_LABELS in allowed and all(isinstance(it, pd.DataFrame) for it in (actual, expected)):
         # Labels that were selected from mixed ones stay objects in pandas, but not in Dask.
         actual, expected = (it.set_axis(_infer_labels(it.columns), axis=1) for it in (actual, expected))
-    if TOLERANCES["float64"] == TOLERANCES["float32"]:
+    if Exemption.DOUBLE_MEAN in allowed:
         # Dask's mean of `float32` is a double.
         actual, expected = _with_floats(actual, "float32"), _with_floats(expected, "float32")
-    if has_late_blanks and all(isinstance(it, CONTAINERS) and not len(it) for it in (actual, expected)):
+    are_empty = all(isinstance(side, CONTAINERS) and not len(side) for side in (actual, expected))
+    if Exemption.EMPTY_LATE_BLANKS in allowed and are_empty:
         # Dask's tasks raise. If no row can pass a filter, the engine reads none, and has the dtypes of the sample.
         return None if _names(actual) == _names(expected) else f"{_names(actual)} instead of {_names(expected)}"
-    if all(isinstance(it, (pd.DataFrame, pd.Series)) and not len(it) for it in (actual, expected)):
+    is_index = isinstance(actual, pd.Index) or isinstance(expected, pd.Index)
+    if Exemption.EMPTY_NARROW_KEYS in allowed and are_empty and not is_index:
         # Without rows, Dask's shuffled groups have keys of `int64`, however narrow the column was.
         actual, expected = _with_wide_integers(actual), _with_wide_integers(expected)
-    if has_late_blanks:
+    if Exemption.LATE_BLANKS in allowed:
         # Integers stay integers if a filter drops the rows with blanks before the engine looks at them.
         actual, expected = _with_floats(actual, "int64"), _with_floats(expected, "int64")
     return difference_in_any_order(actual, expected)
@@ -135,9 +164,18 @@ def _first_unequal_row(actual: pd.DataFrame, expected: pd.DataFrame) -> str | No
 
 
 def _frame_difference(left: pd.DataFrame, right: pd.DataFrame) -> str | None:
+    problem = _difference_within(left, right, TOLERANCES | {"float64": DOUBLE_TOLERANCE})
+    if problem and TOLERANCES["float64"] != DOUBLE_TOLERANCE:
+        problem = _difference_within(left, right, TOLERANCES)
+        if not problem:
+            applied.add(Exemption.SINGLE_PRECISION)
+    return problem
+
+
+def _difference_within(left: pd.DataFrame, right: pd.DataFrame, tolerances: dict[str, float]) -> str | None:
     if left.equals(right) and left.columns.identical(right.columns) and "category" not in map(str, right.dtypes):
         return None
-    tolerance = max((TOLERANCES.get(str(dtype), 0.0) for dtype in right.dtypes), default=0.0)
+    tolerance = max((tolerances.get(str(dtype), 0.0) for dtype in right.dtypes), default=0.0)
     within = {"rtol": tolerance, "atol": tolerance} if tolerance else {}
     try:
         pd.testing.assert_frame_equal(left, right, check_exact=not tolerance, **within)

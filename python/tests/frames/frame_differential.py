@@ -2,8 +2,8 @@
 `frame_differential.py SEED COUNT [--seconds N] [--matching PATTERN] [--timing]`.
 
 Whatever a program observes must be the same for both: values, dtypes, labels, order and partitions. A program that is
-native as a whole must also have pandas' values. The one exception is "Dask differs": the engine has pandas' values,
-and the tasks do not.
+native as a whole must also have pandas' values. `frame_exemptions.py` lists the differences that are accepted, and a run
+prints how many programs have needed each.
 
 A program is also flagged if its SQL grows faster than its expression, and with `--timing` if it is slow on the engine.
 One that hangs ends the run, which prints its seed and the stacks of all threads.
@@ -32,6 +32,7 @@ import dask
 import pandas as pd
 from dask.dataframe.dask_expr._shuffle import divisions_lru
 from frame_comparison import difference_from_pandas, misalignment, single_precision, strict_difference
+from frame_exemptions import Exemption, applied
 from frame_growth import excess_growth, recorded_statements
 from frame_observations import COMPUTING_LINES, Context, Observation, Observed, choose_observations, compute
 from frame_programs import PANDAS, Generator, Program, evaluate
@@ -150,6 +151,9 @@ class Trial:
         """With `may_be_tasks`, tasks may have taken over a native plan, and give Dask's values instead of pandas'."""
         if isinstance(actual, Exception):
             if isinstance(expected, Exception):
+                # In the mode `require`, that is how the engine leaves a program to the tasks.
+                if not isinstance(actual, starling.NativeError):
+                    applied.add(Exemption.BOTH_RAISE if type(actual) is type(expected) else Exemption.OTHER_EXCEPTION)
                 return Verdict("refused by Dask")
             if not isinstance(actual, starling.NativeError):
                 return Verdict("WRONG", "exception", repr(actual))
@@ -157,13 +161,19 @@ class Trial:
         if counted["native"] and (problem := self.wrong_values(actual)):
             is_shared = isinstance(expected, Observed) and not strict_difference(actual.comparable, expected.comparable)
             if is_shared and may_be_tasks:
+                applied.add(Exemption.TASKS_TOOK_OVER)
                 return Verdict("fell back", details=problem)
             if not (is_shared and self.averages_large_integers()):
                 return Verdict("WRONG", "values, as in the tasks" if is_shared else "values", problem)
+            applied.add(Exemption.LARGE_INTEGERS)
         if isinstance(expected, Exception):
+            applied.add(Exemption.ONLY_TASKS_RAISE)
             return Verdict("refused by Dask")
         if difference := strict_difference(actual.comparable, expected.comparable):
-            return Verdict("Dask differs", *difference) if self.dask_differs() else Verdict("WRONG", *difference)
+            if not self.dask_differs():
+                return Verdict("WRONG", *difference)
+            applied.add(Exemption.DASK_DIFFERS)
+            return Verdict("Dask differs", *difference)
         return Verdict("native" if counted["native"] else "fell back" if counted["failed"] else "declined")
 
     def averages_large_integers(self) -> bool:
@@ -173,7 +183,7 @@ class Trial:
     def against_pandas(self, actual: Any, line: int, expected: Any) -> str | None:
         program = self.program
         has_column_order = program.has_column_order or line < len(program.lines) - 1
-        has_late_blanks = any("late" in each for each in program.lines)
+        has_late_blanks = mentions(program, "late")
         return difference_from_pandas(actual, expected, has_column_order, has_late_blanks)
 
     def wrong_values(self, actual: Observed) -> str | None:
@@ -183,7 +193,10 @@ class Trial:
         line = len(self.values) - 1
         expected = self.program.expected[line]
         problem = self.against_pandas(actual.full_result, line, expected) or misalignment(actual.full_result, expected)
-        return problem if problem and self.is_wholly_native() else None
+        if problem and not self.is_wholly_native():
+            applied.add(Exemption.PARTLY_TASKS)
+            return None
+        return problem
 
     def is_wholly_native(self) -> bool:
         """`explain` shows the first plan. A later one, made after an assumption has failed, may leave more to tasks."""
@@ -218,6 +231,10 @@ class Trial:
             results = [*(it.full_result for it in seen if isinstance(it, Observed)), expected]
             return [isinstance(it, pd.Series) and it.index.dtype == object for it in results] == [True, False, True]
         return has_values == [True, False]
+
+
+def mentions(program: Program, word: str) -> bool:
+    return any(re.search(rf"\b{word}\b", line) for line in program.lines)
 
 
 def load_sources(client: starling.Client, folder: Path, seed: int) -> Sources:
@@ -260,6 +277,7 @@ def run_seed(
     if not re.search(pattern, "\n".join(program.lines), re.DOTALL):
         return []
     has_float32 = any(word in line for line in program.lines for word in ("half", "float32", "f4"))
+    applied.clear()
     if is_timed:
         # It needs psutil, which not every environment has.
         from frame_timing import time_program
@@ -273,8 +291,14 @@ def run_seed(
     if verdict.details:
         heading = f"seed {seed}: {title}, mode {mode}, observation {verdict.observation}"
         print(heading, *program.lines, " ".join(verdict.details.split())[:400], sep="\n  ", flush=True)
+    exemptions = sorted(exemption.name for exemption in applied)
+    if exemptions:
+        print(f"seed {seed}: needs the exemptions", *exemptions, flush=True)
     is_by_default = mode == "default" and verdict.outcome in ("native", "WRONG")
-    return ["programs", *{verdict.outcome, title}, *[f"{verdict.outcome} at default settings"] * is_by_default]
+    labels = ["programs", *{verdict.outcome, title}, *exemptions]
+    if is_by_default:
+        labels.append(f"{verdict.outcome} at default settings")
+    return labels
 
 
 def run(
@@ -285,7 +309,8 @@ def run(
     is_timed: bool = False,
     timeout: float | None = None,
 ) -> Counter[str]:
-    """Counts the `OUTCOMES`, and also the kinds of wrong results. "native" means that the engine ran, and was right."""
+    """Counts the `OUTCOMES`, the kinds of wrong results, and the exemptions by their names. "native" means that the
+    engine ran, and was right."""
     counts: Counter[str] = Counter()
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
@@ -314,6 +339,9 @@ def main() -> bool:
     os.environ["PYTHONWARNINGS"] = "ignore"
     with starling.Client(n_workers=2, threads_per_worker=1) as client, tempfile.TemporaryDirectory() as folder:
         found = run(client, Path(folder), seeds, arguments.matching, arguments.timing, PROGRAM_TIMEOUT_SECONDS)
+    print("programs that have needed each exemption:")
+    for exemption in Exemption:
+        print(f"{found.pop(exemption.name, 0):6} {exemption.name}: {exemption.value}")
     print(dict(sorted(found.items())))
     print(
         f"{found['programs']} programs from seed {arguments.seed} on, with {outcomes['native']} computations on the "

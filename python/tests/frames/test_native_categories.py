@@ -93,6 +93,16 @@ def test_only_equal_categories_pass_a_shuffle(rows, reads):
     assert not reads
 
 
+@pytest.mark.parametrize("rows", ["astype"], indirect=True)
+def test_the_empty_partitions_of_a_median_have_the_categories_that_tasks_give(rows):
+    medians = rows.assign(k=1).groupby(["k", "same"], observed=True).n.median()
+    persisted = medians.persist()
+    with dask.config.set({"starling.native": "off", "dataframe.shuffle.method": "tasks"}):
+        found, expected = dask.compute(persisted.to_delayed(), medians.to_delayed())
+    assert sorted(map(len, expected)) == [0, 0, 2]
+    assert strict_difference(found, expected) is None
+
+
 @pytest.mark.parametrize("rows", ["persisted"], indirect=True)
 def test_a_function_of_a_categorical_is_not_taken_for_it(rows):
     check(sums(rows))

@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import Final
 
 from starling._dask_compat.expressions import GroupByBase, default_split_out, is_decomposable
-from starling._frames.decline import require, unsupported_layout
-from starling._frames.dtypes import INT64
+from starling._frames.decline import Code, Reason, require, unsupported_layout
+from starling._frames.dtypes import INT64, has_unknown_categories, index_dtypes
 from starling._frames.expressions import Expr, divisions_of, is_expr, operation_of, options_of, partition_bound, walk
 from starling._frames.translate.column import Column, Value, try_translate
 from starling._frames.translate.frame import Frame, Shuffle, SortKey
@@ -168,6 +168,9 @@ def _shuffle_buckets(expr: Expr, rows: Frame, count: int) -> tuple[Value, int]:
 def _median_partition(expr: Expr, rows: Frame) -> Value:
     if any(map(is_expr, expr.by)) or expr.operand("split_every") not in (None, 1):
         return unsupported_layout("the partitions of this median")
+    if any(map(has_unknown_categories, index_dtypes(expr._meta.index))):
+        # Dask replaces a partition without groups by `meta`, which has none of the categories.
+        return unsupported_layout(Reason("the partitions of a median by unknown categories", Code.UNKNOWN_CATEGORIES))
     return hash_partition(rows.index[:1], rows.npartitions) if expr.need_to_shuffle else _input_partition(rows)
 
 
