@@ -30,6 +30,7 @@ mod prefetch;
 mod prefetch_queue;
 mod process;
 mod profile;
+mod received_bytes;
 mod requests;
 mod reschedule;
 mod router;

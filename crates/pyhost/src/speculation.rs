@@ -1,9 +1,10 @@
 //! Speculative execution: a task that has stalled gets a second copy in another process of its worker.
 //!
-//! A task has *stalled* if its process has used almost no CPU time for far longer than its siblings ran. The copy uses
-//! the task's own slot and inputs, so the scheduler knows nothing of it. The first to finish wins, and the other's
-//! process is killed. The original keeps running until then, since it may only be slow. A copy that stalls or fails is
-//! replaced after a longer wait. Its exception never counts, since the copying may have caused it.
+//! A task has *stalled* if its process has received nothing, and used almost no CPU time, for far longer than its
+//! siblings ran. The copy uses the task's own slot and inputs, so the scheduler knows nothing of it. The first to
+//! finish wins, and the other's process is killed. The original keeps running until then, since it may only be slow. A
+//! copy that stalls or fails is replaced after a longer wait. Its exception never counts, since the copying may have
+//! caused it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use crate::error::HostError;
 use crate::outcome::Outcome;
 use crate::pool::{ProcessRequirement, PythonHost};
 use crate::process::Process;
+use crate::received_bytes::{file_bytes, tcp_silence};
 use crate::slot::Slot;
 use crate::trailer::SiblingGroup;
 use crate::value::PyValue;
@@ -31,17 +33,29 @@ const POLLS_PER_STALL: u32 = 5;
 const WAITING_CPU_DIVISOR: u32 = 20;
 /// The wait before each further copy grows by this factor.
 const BACKOFF_FACTOR: u32 = 4;
+/// A process that reads fewer bytes of files during a stall may only be polling one.
+const PROGRESS_BYTES_MIN: u64 = 16 * 1024;
+/// So many tasks must finish to pay for one copy.
+const TASKS_PER_COPY: u32 = 32;
+const INITIAL_COPIES: u32 = 2;
+const SAVED_COPIES_MAX: u32 = 8;
+/// A task that blocks all others earns nothing. So after this time it gets a copy anyway, if no other has got one.
+const REFILL_TIME: Duration = Duration::from_secs(60);
 
 /// A call and its inputs.
 pub(crate) type Arguments = (Arc<PyValue>, Vec<Arc<PyValue>>);
 
-/// The run times of a worker's tasks that may be speculated.
+/// The run times of a worker's tasks that may be speculated, and the copies that they have paid for.
 #[derive(Default)]
-pub(crate) struct SiblingGroups(Mutex<HashMap<SiblingGroup, SiblingTimes>>);
+pub(crate) struct SiblingGroups {
+    times: Mutex<HashMap<SiblingGroup, SiblingTimes>>,
+    budget: Mutex<CopyBudget>,
+}
 
 impl SiblingGroups {
     fn record(&self, group: SiblingGroup, duration: Duration) {
-        let mut groups = self.0.lock();
+        self.budget.lock().count_task();
+        let mut groups = self.times.lock();
         if groups.len() == GROUPS_MAX && !groups.contains_key(&group) {
             groups.clear();
         }
@@ -49,7 +63,36 @@ impl SiblingGroups {
     }
 
     fn stall_time(&self, group: SiblingGroup) -> Duration {
-        self.0.lock().get(&group).unwrap_or(&SiblingTimes::default()).stall_time()
+        self.times.lock().get(&group).unwrap_or(&SiblingTimes::default()).stall_time()
+    }
+}
+
+/// Keeps the copies to a small share of the tasks, since a source that is slow for all gains nothing by more.
+struct CopyBudget {
+    /// The finished tasks that have not paid for a copy yet.
+    tasks: u32,
+    spent_at: Instant,
+}
+
+impl Default for CopyBudget {
+    fn default() -> CopyBudget {
+        CopyBudget { tasks: INITIAL_COPIES * TASKS_PER_COPY, spent_at: Instant::now() }
+    }
+}
+
+impl CopyBudget {
+    fn count_task(&mut self) {
+        self.tasks = (self.tasks + 1).min(SAVED_COPIES_MAX * TASKS_PER_COPY);
+    }
+
+    fn try_spend(&mut self, task_started_at: Instant) -> bool {
+        if self.tasks >= TASKS_PER_COPY {
+            self.tasks -= TASKS_PER_COPY;
+        } else if self.spent_at.max(task_started_at).elapsed() < REFILL_TIME {
+            return false;
+        }
+        self.spent_at = Instant::now();
+        true
     }
 }
 
@@ -67,7 +110,7 @@ pub(crate) fn wait(
         Some(outcome) => outcome,
         None => {
             let watch = StallWatch::new(slot.process());
-            let race = Race { sharing_host, group, watch, copy: None, started: 0 };
+            let race = Race { sharing_host, group, started_at, watch, copy: None, started: 0 };
             match race.run(slot, arguments)? {
                 Winner::Original(outcome) => outcome,
                 Winner::Copy(outcome) => return Ok(outcome),
@@ -89,6 +132,7 @@ enum Winner {
 struct Race<'a> {
     sharing_host: Option<&'a PythonHost>,
     group: SiblingGroup,
+    started_at: Instant,
     /// Watches the copy, or else the original.
     watch: StallWatch,
     copy: Option<Slot>,
@@ -117,7 +161,8 @@ impl Race<'_> {
             }
             let backoff = BACKOFF_FACTOR.saturating_pow(self.started);
             let stall_time = slot.process().worker.siblings.stall_time(self.group).saturating_mul(backoff);
-            if self.watch.has_stalled(self.copy.as_ref().unwrap_or(slot).process(), stall_time) {
+            let has_stalled = self.watch.has_stalled(self.copy.as_ref().unwrap_or(slot).process(), stall_time);
+            if has_stalled && slot.process().worker.siblings.budget.lock().try_spend(self.started_at) {
                 self.started += 1;
                 self.copy.take().into_iter().for_each(discard);
                 self.copy = arguments().and_then(|arguments| self.start_copy(slot, &arguments, stall_time));
@@ -173,6 +218,8 @@ struct StallWatch {
     process: u32,
     /// The CPU time of the process when it began to wait.
     cpu_time: Duration,
+    /// What it had read from files by then.
+    file_bytes: u64,
     polled_at: Instant,
     /// The number of polls since then.
     polls: u32,
@@ -180,7 +227,13 @@ struct StallWatch {
 
 impl StallWatch {
     fn new(process: &Process) -> StallWatch {
-        StallWatch { process: process.id, cpu_time: tree_cpu_time(process.id), polled_at: Instant::now(), polls: 0 }
+        StallWatch {
+            process: process.id,
+            cpu_time: tree_cpu_time(process.id),
+            file_bytes: file_bytes(process.id),
+            polled_at: Instant::now(),
+            polls: 0,
+        }
     }
 
     fn has_stalled(&mut self, process: &Process, stall_time: Duration) -> bool {
@@ -189,12 +242,14 @@ impl StallWatch {
         }
         let latest = StallWatch::new(process);
         let has_worked = latest.cpu_time.saturating_sub(self.cpu_time) > stall_time / WAITING_CPU_DIVISOR;
+        let has_read = latest.file_bytes.saturating_sub(self.file_bytes) >= PROGRESS_BYTES_MIN;
         let is_paused = process.worker.memory.as_ref().is_some_and(|memory| memory.is_paused());
-        let polls = if process.id != self.process || has_worked || is_paused { 0 } else { self.polls + 1 };
+        let polls = if process.id != self.process || has_worked || has_read || is_paused { 0 } else { self.polls + 1 };
         match polls {
             0 | POLLS_PER_STALL => *self = latest,
             _ => (self.polls, self.polled_at) = (polls, latest.polled_at),
         }
-        polls == POLLS_PER_STALL
+        // This lists all connections of the machine, so it comes last.
+        polls == POLLS_PER_STALL && tcp_silence(process.id).is_none_or(|silence| silence >= stall_time)
     }
 }

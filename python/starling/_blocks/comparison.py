@@ -23,8 +23,8 @@ Array = NDArray[Any]
 
 _ULPS: Final = 8
 """The rounding of a term or a result, in the precision of the result."""
-_REFERENCE_ULPS_MIN: Final = 4096
-"""The reference in `float64` has errors too: these, which cover a fit, and one more for each term."""
+_FIT_ULPS: Final = 4096
+"""The errors of two methods of least squares, in `float64`."""
 _RANDOM_PROBES: Final = 4
 """One random change of the terms may cancel by chance."""
 
@@ -55,7 +55,7 @@ def difference(result: object, expected: object, rounding: Rounding, call: Origi
         if rounding is not Rounding.EXACT and ours.dtype.kind == "f":
             is_right |= _is_near(ours, theirs, 0.0)
             if not is_right.all():
-                bounds = bounds or _measure_bounds(call, rounding, _coarsest_epsilon(their_parts))
+                bounds = bounds or _measure_bounds(call, rounding, their_parts)
                 is_right |= _is_near(ours, bounds[position].reference, bounds[position].tolerance)
         if not is_right.all():
             index = tuple(map(int, np.unravel_index(np.argmin(is_right), ours.shape)))
@@ -66,8 +66,10 @@ def difference(result: object, expected: object, rounding: Rounding, call: Origi
 def _parts(value: object) -> Iterator[object]:
     if type(value) is dict:
         value = sorted(value.items())
-    # flox has a class for the parts of a variance.
-    value = getattr(value, "arrays", value)
+    elif hasattr(value, "arrays"):
+        # The parts of flox's variance. Each of its engines has its own dtype for the counts.
+        *sums, counts = value.arrays
+        value = [*sums, counts.astype(float)]
     if isinstance(value, (list, tuple)):
         for item in value:
             yield from _parts(item)
@@ -75,6 +77,10 @@ def _parts(value: object) -> Iterator[object]:
         yield from (value[name] for name in value.dtype.names)
     else:
         yield value
+
+
+def _arrays_of(value: object) -> list[Array]:
+    return [part for part in _parts(value) if isinstance(part, np.ndarray)]
 
 
 def _is_equal(ours: Array, theirs: Array) -> Array:
@@ -103,10 +109,17 @@ class _Bound(NamedTuple):
     tolerance: Array
 
 
-def _measure_bounds(call: OriginalCall, rounding: Rounding, epsilon: float) -> list[_Bound]:
-    sizes = [part.size for part in _parts(call.args[0]) if isinstance(part, np.ndarray)]
+def _measure_bounds(call: OriginalCall, rounding: Rounding, expected: Sequence[object]) -> list[_Bound]:
+    epsilon = _coarsest_epsilon(expected)
+    arrays = _arrays_of(call.args[0])
+    term_count = sum(array.size for array in arrays) // max(np.asarray(part).size for part in expected)
+    # One group may have all labels.
+    term_count = max([term_count, *(array.size for array in _arrays_of(list(call.args[1:])))])
+    # The reference is rounded too, once for each term.
+    reference_ulps = term_count + (_FIT_ULPS if rounding is Rounding.FIT else 0)
+    reference_error = reference_ulps * float(np.finfo(float).eps)
     # A block is summed in `float64`, but each partial result is added in its own precision.
-    step = (_ULPS + len(sizes)) * epsilon + (_REFERENCE_ULPS_MIN + sum(sizes)) * float(np.finfo(float).eps)
+    step = (_ULPS + len(arrays)) * epsilon + reference_error
     generator = np.random.default_rng(0)
 
     def evaluate(change: Callable[[Array], Array]) -> list[Array]:
@@ -120,11 +133,17 @@ def _measure_bounds(call: OriginalCall, rounding: Rounding, epsilon: float) -> l
         reference = evaluate(lambda terms: terms)
         if rounding is Rounding.WEIGHTED_SUM:
             probes = [[step * part for part in evaluate(np.abs)]]
+        elif rounding is Rounding.PRODUCT:
+            # Nothing cancels. But the factors may be cast to the dtype of the result.
+            dtype = np.asarray(expected[0]).dtype
+            reference = evaluate(lambda factors: factors.astype(dtype).astype(float))
+            probes = []
         else:
             # A sum moves most if all its terms rise. A variance or a slope moves only if they change unevenly.
             probes = [distances(lambda terms: terms + step * abs(terms))]
             for _ in range(_RANDOM_PROBES):
                 probes.append(distances(lambda terms: terms * (1 + step * generator.uniform(-1, 1, terms.shape))))
+        probes.append([reference_error * abs(part) for part in reference])
     bounds = []
     for part, *moves in zip(reference, *probes, strict=True):
         bounds.append(_Bound(part, np.nan_to_num(moves, posinf=0).max(axis=0)))

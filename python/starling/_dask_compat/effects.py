@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import enum
 import functools
-import itertools
+import sys
+import types
 from collections.abc import Iterable
 from typing import Any, Final
 
 from starling._dask_compat import block_functions
 from starling._dask_compat.flat_tasks import flatten_with_keys
-from starling._dask_compat.function_names import WRITERS, name_of, named_object
-from starling._dask_compat.known_functions import record_of
+from starling._dask_compat.known_functions import Access, Source, record_of
 from starling._dask_compat.lazy_tasks import ChainTask, LayerTask
+from starling._dask_compat.sources import Repeat, class_name, repeat_for
 from starling._protocol import serialization
 
 
@@ -25,74 +26,13 @@ class Effect(enum.IntEnum):
     WRITES = 3
 
 
-_NAMES: Final = {
-    Effect.COMPUTES: """builtins:sum cytoolz:count dask:AssignPartitioningIndex.operation dask:Dict.constructor
-        dask:ProhibitReuse._identity dask:ReadParquetPyarrowFS._table_to_pandas dask:SetIndexBlockwise.operation
-        dask:SortValuesBlockwise.operation dask:_concat dask:_read_csv dask:apply dask:apply_and_enforce dask:assign
-        dask:check_meta dask:concat dask:decode dask:empty_safe_aggregate dask:empty_safe_apply dask:finalize_item
-        dask:identity dask:itemgetter dask:merge_chunk dask:percentiles_summary dask:read_json_chunk dask:reify
-        pandas:read_csv pandas:read_fwf pandas:read_json pandas:read_table starling:SortGroups.operation
-        starling:_convert_table starling:_read_categories starling:_read_part starling:assign_targets
-        starling:block_to_arrow starling:categories_to_arrow starling:frame_to_arrow starling:parse_columns
-        starling:real_dtypes_to_arrow starling:run_program starling:shuffle_write starling:to_arrow toolz:count""",
-    Effect.READS: """dask:FusedParquetIO._load_multiple_files dask:ORCFunctionWrapper dask:ParquetFunctionWrapper
-        dask:ReadParquetPyarrowFS._fragment_to_table dask:file_to_blocks dask:getter dask:getter_inline
-        dask:getter_nofancy dask:read_block_from_file dask:read_json_file""",
-    Effect.WRITES: " ".join(itertools.chain(["starling:_finish_write"], *WRITERS.values())),
-}
-"""By `name_of`."""
-_BY_NAME: Final = {name: effect for effect, names in _NAMES.items() for name in names.split()}
-_COMPUTING_MODULES: Final = frozenset(
-    f"dask.dataframe.{name}"
-    for name in [
-        "_pyarrow",
-        "dask_expr._accessor",
-        "dask_expr._expr",
-        "dask_expr._groupby",
-        "dask_expr._reductions",
-        "groupby",
-        "methods",
-    ]
-)
-"""Their functions only compute. They get those of the user as arguments."""
-_METHODS: Final = frozenset(
-    [
-        "abs",
-        "all",
-        "any",
-        "astype",
-        "between",
-        "clip",
-        "count",
-        "drop",
-        "drop_duplicates",
-        "dropna",
-        "fillna",
-        "isin",
-        "isna",
-        "mask",
-        "max",
-        "mean",
-        "min",
-        "nlargest",
-        "notnull",
-        "nsmallest",
-        "prod",
-        "rename",
-        "replace",
-        "reset_index",
-        "reshape",
-        "round",
-        "sort_index",
-        "sort_values",
-        "sum",
-        "to_frame",
-        "transpose",
-        "value_counts",
-        "where",
-    ]
-)
-"""The methods of blocks and partitions that Dask calls by name, and that only compute."""
+_EFFECTS: Final = {Access.NONE: Effect.COMPUTES, Access.READS: Effect.READS, Access.WRITES: Effect.WRITES}
+_DATA_MODULES: Final = ("datetime", "decimal", "flox", "numpy", "pandas", "pyarrow._compute", "pyarrow.lib", "zoneinfo")
+"""The objects of these modules, and of those below them, are only data."""
+_DATA_CLASSES: Final = (bytearray, complex, range, type(...), enum.Enum)
+_PARQUET_OPTIONS: Final = ("dask.PartitionObj", "pyarrow.ParquetFileFormat")
+_PARSERS: Final = ("read_csv", "read_fwf", "read_json", "read_table")
+_ENGINES: Final = ("ArrowDatasetEngine", "ArrowORCEngine")
 _LEAVES: Final = frozenset((*serialization.PLAIN, slice))
 
 
@@ -107,7 +47,7 @@ class EffectFinder:
         if type(node) is ChainTask:
             return max(map(self.of_task, node.tasks))
         if type(node) is LayerTask and (pattern := node.layer.pattern) is not None and pattern.are_variables_immutable:
-            return self._of_value(pattern.example.literals)
+            return self.of_value(pattern.example.literals)
         try:
             task, _ = flatten_with_keys(node.expand() if type(node) is LayerTask else node)
         except ValueError:
@@ -115,9 +55,16 @@ class EffectFinder:
         return self._of_values(task.literals)
 
     def _of_values(self, values: Iterable[Any]) -> Effect:
-        return max([self._of_value(it) for it in values if type(it) not in _LEAVES], default=Effect.COMPUTES)
+        objects = [value for value in values if type(value) not in _LEAVES]
+        effect = max(map(self.of_value, objects), default=Effect.COMPUTES)
+        if effect is Effect.UNKNOWN:
+            others = [value for value in objects if not _is_pandas_parser(value)]
+            # A parser that no known function feeds may read any path.
+            if 0 < len(objects) - len(others) <= sum(map(_feeds_parser, others)):
+                return max(map(self.of_value, others))
+        return effect
 
-    def _of_value(self, value: Any) -> Effect:
+    def of_value(self, value: Any) -> Effect:
         if type(value) is tuple and _LEAVES.issuperset(map(type, value)):
             return Effect.COMPUTES
         if (entry := self._by_id.get(id(value))) is None:
@@ -128,25 +75,89 @@ class EffectFinder:
 
     def _examine(self, value: Any) -> Effect:
         kind = type(value)
-        if kind in (tuple, list, dict):
-            return self._of_values(value.values() if kind is dict else value)
+        if kind is dict:
+            return self._of_values(value.values())
+        if kind in (tuple, list, set, frozenset):
+            return self._of_values(value)
         if kind is functools.partial or block_functions.is_toolz(value, "curry"):
             return self._of_values((value.func, *value.args, *(value.keywords or {}).values()))
         if block_functions.is_toolz(value, "Compose"):
             return self._of_values((value.first, *value.funcs))
         if kind.__name__ == "Aggregation" and kind.__module__ == "flox.aggregations":
             return self._of_values(vars(value).values())
-        return _of_function(value) if callable(value) else Effect.COMPUTES
+        return self._of_function(value) if callable(value) else self._of_object(value)
+
+    def _of_function(self, function: Any) -> Effect:
+        record = record_of(function) or record_of(_defining_method(function))
+        if record is not None:
+            return _EFFECTS[record.access]
+        return Effect.COMPUTES if _is_data_type(function) else Effect.UNKNOWN
+
+    def _of_object(self, value: Any) -> Effect:
+        return Effect.COMPUTES
 
 
-def _of_function(function: Any) -> Effect:
-    if (effect := _BY_NAME.get(name := name_of(function))) is not None:
-        return effect
-    module, package = str(getattr(function, "__module__", None)), name.partition(":")[0]
-    computes = (
-        record_of(function)
-        or (name == "dask:methodcaller" and function.method in _METHODS)
-        or (named_object(function) is function and (module in _COMPUTING_MODULES or package == "flox"))
-        or (isinstance(function, type) and package in ("builtins", "numpy"))
-    )
-    return Effect.COMPUTES if computes else Effect.UNKNOWN
+class SourceFinder(EffectFinder):
+    """Judges a read by its source, and not by its function. `READS` means that a second copy of the task is both safe
+    and the only cure for a stall. Any other source is `UNKNOWN`, as is a lock, or an object of the user's."""
+
+    def _of_function(self, function: Any) -> Effect:
+        record = record_of(function)
+        if record is None or record.access is not Access.READS:
+            return super()._of_function(function)
+        if record.source not in (Source.PARQUET_PARTS, Source.ORC_PARTS):
+            # Its source is among the other values of the task.
+            return Effect.COMPUTES
+        members = dict(vars(function))
+        engine = members.pop("engine", None)
+        if getattr(engine, "__name__", None) not in _ENGINES or not engine.__module__.startswith("dask."):
+            return Effect.UNKNOWN
+        return self._of_values(members.values())
+
+    def _of_object(self, value: Any) -> Effect:
+        if repeat_for(value) is Repeat.TASK:
+            return Effect.READS
+        if class_name(value) == "numpy.ndarray" and value.dtype.hasobject:
+            return Effect.UNKNOWN
+        if class_name(value) in _PARQUET_OPTIONS:
+            return Effect.COMPUTES
+        module = f"{type(value).__module__}."
+        is_data = isinstance(value, _DATA_CLASSES) or any(module.startswith(f"{name}.") for name in _DATA_MODULES)
+        # These modules also have classes of open files.
+        if is_data and not hasattr(type(value), "close"):
+            return Effect.COMPUTES
+        if isinstance(value, tuple) and module.startswith(("dask.", "starling.")):
+            return self._of_values(value)
+        return Effect.UNKNOWN
+
+
+def _is_pandas_parser(value: object) -> bool:
+    if type(value) is not types.FunctionType or value.__name__ not in _PARSERS:
+        return False
+    return value is getattr(sys.modules.get("pandas"), value.__name__, None)
+
+
+def _feeds_parser(value: object) -> bool:
+    record = record_of(value) if callable(value) else None
+    return record is not None and record.feeds_parser
+
+
+def _defining_method(function: object) -> object:
+    """For a class method that one of Dask's expressions inherits, such as `Sum.chunk`: that of its base class."""
+    if type(function) is not types.MethodType or not isinstance(function.__self__, type):
+        return None
+    if not function.__self__.__module__.startswith("dask."):
+        return None
+    for base in function.__self__.__mro__:
+        if function.__name__ in vars(base):
+            return getattr(base, function.__name__)
+    return None
+
+
+def _is_data_type(function: object) -> bool:
+    """True for a class such as `list` or `numpy.float32`, which tasks get as a container or a dtype."""
+    if not isinstance(function, type):
+        return False
+    if function.__module__ == "numpy":
+        return issubclass(function, sys.modules["numpy"].generic)
+    return function.__module__ == "builtins"

@@ -3,6 +3,9 @@
 Each task loads its own copy of xarray's file manager, which closes the file when the task ends. The next task would
 open the path again, and decode another file's bytes with the scale of the first. So a process holds a descriptor of
 each file. Unlike a handle of HDF5, that has no lock and no cache, so the program can still write to the file.
+
+For a process that has not begun, the pickle of a manager has the identity of the client's file. That is a part of the
+manager's id, which may be any hashable value, so that xarray alone can load the pickle too.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from collections.abc import Hashable
 from typing import Any, BinaryIO, Final
 
 from starling._dask_compat import import_hooks
+from starling._dask_compat.file_identity import FileIdentity, replaced_error
 from starling._dask_compat.private_members import read_only_file_of
 from starling._protocol import task_keys
 
@@ -29,13 +33,15 @@ _IDLE_SECONDS: Final = 10
 """A process does not know when a job ends. It closes a file after so long without any task."""
 _UNUSED_SECONDS: Final = 3600
 """A process that is never idle closes it after so long without a read."""
-_IS_RECEIVED: Final = "_starling_is_received"
+_RECEIVED: Final = "_starling_received"
+"""The attribute of a manager that a worker has unpickled. It has the identity of the file, or `None`."""
+_ID_TAG: Final = "starling.file"
 
 
 class _HeldFile:
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, identity: FileIdentity | None) -> None:
         self.path = path
-        self.descriptor = os.open(path, os.O_RDONLY)
+        self.descriptor = os.open(path, os.O_RDONLY) if identity is None else identity.open(path)
         self.used_at = time.monotonic()
         # Another thread may still use it when it is dropped from `_held`.
         weakref.finalize(self, os.close, self.descriptor)
@@ -61,12 +67,17 @@ class _HeldFile:
 
 
 _held: Final[dict[Hashable, _HeldFile]] = {}
-"""By the key that all copies of a manager share. Each `open_dataset` has a new one."""
+"""By the key that all copies of a manager share, and the client's inode. Each `open_dataset` has a new key."""
+_opened: Final[dict[Hashable, FileIdentity | None]] = {}
+"""The files in xarray's cache that this process has opened itself, by that key."""
+_is_worker = False
 _closer: threading.Thread | None = None
 
 
-def install() -> None:
-    """For a worker process."""
+def install(is_worker: bool) -> None:
+    """A worker may become a client too."""
+    global _is_worker
+    _is_worker |= is_worker
     import_hooks.after_import("xarray.backends.file_manager", _wrap_manager)
 
 
@@ -78,7 +89,9 @@ def open_same_file(manager: Any) -> BinaryIO | None:
 
 def _hold(manager: Any) -> _HeldFile | None:
     global _closer
-    held = _held.get(manager._key)
+    identity: FileIdentity | None = getattr(manager, _RECEIVED, None)
+    key = manager._key, None if identity is None else identity.inode
+    held = _held.get(key)
     if held is not None:
         held.used_at = time.monotonic()
         return held
@@ -86,7 +99,7 @@ def _hold(manager: Any) -> _HeldFile | None:
     if manager._key in manager._cache or not isinstance(path, str) or not os.path.isfile(path):
         return None
     _make_room()
-    held = _held.setdefault(manager._key, _HeldFile(path))
+    held = _held.setdefault(key, _HeldFile(path, identity))
     if _closer is None or not _closer.is_alive():
         _closer = threading.Thread(target=_close_unused, name="starling-held-files", daemon=True)
         _closer.start()
@@ -118,23 +131,62 @@ def _close_used_before(moment: float) -> None:
             _held.pop(key, None)
 
 
+def _identity_of(manager: Any) -> FileIdentity | None:
+    if hasattr(manager, _RECEIVED):
+        received: FileIdentity | None = getattr(manager, _RECEIVED)
+        return received
+    # After `close`, xarray would open the path again.
+    if manager._key in manager._cache and manager._key in _opened:
+        return _opened.get(manager._key)
+    return _note_opened(manager)
+
+
+def _note_opened(manager: Any) -> FileIdentity | None:
+    if len(_opened) > 2 * len(manager._cache):
+        for key in _opened.copy().keys() - set(manager._cache):
+            _opened.pop(key, None)
+    path = read_only_file_of(manager)
+    identity = _opened[manager._key] = FileIdentity.of(path) if isinstance(path, str) else None
+    return identity
+
+
 @functools.cache
 def _wrap_manager(module: types.ModuleType) -> None:
     cls: Any = getattr(module, "CachingFileManager", None)
     if not hasattr(cls, "_acquire_with_cache_info") or not hasattr(cls, "__setstate__"):
         return
+    get_state = cls.__getstate__
     set_state = cls.__setstate__
     acquire = cls._acquire_with_cache_info
 
+    @functools.wraps(get_state)
+    def get_state_with_identity(manager: Any) -> object:
+        state = get_state(manager)
+        identity = _identity_of(manager)
+        if identity is None or type(state) is not tuple or state[-1] is not manager._manager_id:
+            return state
+        return *state[:-1], (_ID_TAG, state[-1], tuple(identity))
+
     @functools.wraps(set_state)
-    def set_received_state(manager: Any, state: object) -> None:
+    def set_received_state(manager: Any, state: Any) -> None:
+        identity = None
+        if type(state) is tuple and type(state[-1]) is tuple and state[-1][:1] == (_ID_TAG,):
+            _, manager_id, fields = state[-1]
+            identity = FileIdentity(*fields)
+            state = *state[:-1], manager_id
         set_state(manager, state)
-        setattr(manager, _IS_RECEIVED, True)
+        if _is_worker:
+            setattr(manager, _RECEIVED, identity)
 
     @functools.wraps(acquire)
     def acquire_held(manager: Any, needs_lock: bool = True) -> object:
-        # A task that opens a file itself also decides when to close it.
-        held = _hold(manager) if hasattr(manager, _IS_RECEIVED) else None
+        if not hasattr(manager, _RECEIVED):
+            # A program or a task that opens a file itself also decides when to close it.
+            file, was_open = acquire(manager, needs_lock)
+            if not was_open:
+                _note_opened(manager)
+            return file, was_open
+        held = _hold(manager)
         if held is None or manager._key in manager._cache:
             return acquire(manager, needs_lock)
         if held.is_at_path():
@@ -147,6 +199,7 @@ def _wrap_manager(module: types.ModuleType) -> None:
             manager._cache[manager._key] = _open_without_path(manager, held)
         return acquire(manager, needs_lock)
 
+    cls.__getstate__ = get_state_with_identity
     cls.__setstate__ = set_received_state
     cls._acquire_with_cache_info = acquire_held
 
@@ -161,4 +214,4 @@ def _open_without_path(manager: Any, held: _HeldFile) -> object:
         return opener(held.path, **options | {"memory": memory})
     if module.startswith("h5netcdf.") or (module == "xarray.backends.scipy_" and not held.path.endswith(".gz")):
         return opener(held.open(), **options)
-    raise OSError(f"{held.path} was replaced or removed while tasks were reading it: open the dataset again")
+    raise replaced_error(held.path)

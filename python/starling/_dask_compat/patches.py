@@ -456,9 +456,7 @@ PATCHES: Final[dict[str, Patch]] = {
     "dask_array_rechunk": Patch(
         "sys:meta_path", "replaces the method `p2p` in the package dask-array", applied_by="_shuffle"
     ),
-    "held_files": Patch(
-        "sys:meta_path", "keeps a worker on the file that xarray has begun to read", applied_by="held_files"
-    ),
+    "held_files": Patch("sys:meta_path", "keeps workers on the file that xarray has opened", applied_by="held_files"),
     "stalled_requests": Patch(
         "sys:meta_path", "repeats a worker's stalled reads through fsspec and Zarr", applied_by="stalled_requests"
     ),

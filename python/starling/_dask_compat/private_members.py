@@ -39,6 +39,15 @@ def run_exit_handlers() -> None:
     atexit._run_exitfuncs()
 
 
+def is_any_dask_lock_held() -> bool:
+    """True if this process holds a `SerializableLock`, as `from_array(lock=True)` does during a read."""
+    utils = sys.modules.get("dask.utils")
+    if utils is None:
+        return False
+    locks = (reference() for reference in utils.SerializableLock._locks.valuerefs())
+    return any(lock is not None and lock.locked() for lock in locks)
+
+
 def temporary_names_class() -> Any:
     """The class of the objects that draw names of temporary files, each from its generator `rng`."""
     return vars(tempfile)["_RandomNameSequence"]

@@ -9,6 +9,7 @@ from __future__ import annotations
 import enum
 import os
 import pickle
+from collections.abc import Iterator
 from typing import Any, Final
 
 from starling._dask_compat.private_members import read_only_file_of
@@ -72,6 +73,19 @@ def repeat_for(source: Any) -> Repeat:
     except AttributeError:
         # This release of its library has other members.
         return Repeat.NOTHING
+
+
+def with_inner_sources(source: Any) -> Iterator[object]:
+    """A store or a file system, and those to which it passes its requests."""
+    yield source
+    name = class_name(source)
+    if name == "zarr.FsspecStore":
+        yield from with_inner_sources(source.fs)
+    elif name in _INNER_FILE_SYSTEMS:
+        yield from with_inner_sources(getattr(source, _INNER_FILE_SYSTEMS[name]))
+    elif name == "fsspec.ReferenceFileSystem":
+        for target in source.fss.values():
+            yield from with_inner_sources(target)
 
 
 def _classify(source: Any) -> Repeat:

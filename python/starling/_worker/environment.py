@@ -35,7 +35,7 @@ def preparing() -> Iterator[None]:
         sys.path[:] = program.path
     nodes.apply_to_process()
     import_hooks.after_import("multiprocessing.reduction", _send_by_value)
-    held_files.install()
+    held_files.install(is_worker=True)
     request_hooks.install()
     has_real = "distributed" in sys.modules or importlib.util.find_spec("distributed") is not None
     if has_real:

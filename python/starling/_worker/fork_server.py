@@ -60,9 +60,9 @@ def serve(node: socket.socket) -> socket.socket:
 
 
 def _import_packages() -> None:
-    for name in os.environ[IMPORTS_VARIABLE].split(","):
+    for name in os.environ[IMPORTS_VARIABLE].replace(",", " ").split():
         try:
-            importlib.import_module(name.strip())
+            importlib.import_module(name)
         except ModuleNotFoundError:
             continue
         except Exception as error:

@@ -1,12 +1,14 @@
 """Runs random xarray programs with fast blocks, and compares them with Dask's synchronous scheduler.
 
-    python array_differential.py SEED COUNT [--cluster]
+    python array_differential.py SEED COUNT [--cluster] [--compare]
 
 Without `--cluster` the rewritten graphs run in this process. A program whose floats were summed in another order does
-not compare or round them afterwards, since a tie could then fall either way.
+not compare or round them afterwards, since a tie could then fall either way. `--compare` also compares each native
+step with its original.
 """
 
 import importlib.util
+import re
 import sys
 import tempfile
 import warnings
@@ -20,11 +22,19 @@ from block_runs import ANY_SIZE, get, load_kernels, outcomes
 from starling import Client
 
 STORES = [name.lower() for name in ("zarr", "netCDF4", "h5netcdf") if importlib.util.find_spec(name)]
+TOLERANCES = {np.dtype("f2"): 2e-3, np.dtype("f4"): 2e-5, np.dtype("f8"): 1e-12}
+"""By the narrowest dtype that has held a sum. They are relative to the largest value since, as terms may cancel."""
+FIT_TOLERANCE = 1e-9
+"""A fit over a few days, in nanoseconds since 1970, has a condition number of some thousands."""
 
 
 class Program:
     def __init__(self, seed, folder):
         self.rng, self.lines, self.is_exact = np.random.default_rng(seed), [], True
+        # The variables that each one is computed from, and those that depend on a sum.
+        self.operands = {}
+        self.inexact = set()
+        self.fits = set()
         self.scope = {"np": np, "xr": xr, "reverse": reverse, **self._open(f"{folder}/{seed}")}
 
     def pick(self, *options):
@@ -120,12 +130,47 @@ class Program:
             self.scope[name] = value
             self.lines.append(f"{name} = {expression}")
             self.is_exact &= options is not summing
+            self.operands[name] = set(re.findall(r"\w+", expression)) & set(names)
+            if options is summing or self.operands[name] & self.inexact:
+                self.inexact.add(name)
+            if "polyfit" in expression:
+                self.fits.add(name)
+
+    def inexact_steps(self, name):
+        """The variables on the way from a sum to this one."""
+        if name not in self.inexact:
+            return set()
+        return {name}.union(*map(self.inexact_steps, self.operands[name]))
+
+    def check_result(self, name, ours, theirs):
+        assert ours.dtype == theirs.dtype
+        steps = self.inexact_steps(name)
+        if not steps or theirs.dtype.kind != "f":
+            xr.testing.assert_identical(ours, theirs)
+            return
+        tolerance = max(TOLERANCES.get(self.scope[step].dtype, 0) for step in steps)
+        if steps & self.fits:
+            tolerance = max(tolerance, FIT_TOLERANCE)
+        try:
+            xr.testing.assert_allclose(ours, theirs, rtol=tolerance, atol=0)
+        except AssertionError:
+            operands = set().union(*(self.operands[step] for step in steps))
+            with warnings.catch_warnings():
+                warnings.simplefilter("ignore")
+                arrays = dask.compute(*(self.scope[operand].data for operand in operands), scheduler="sync")
+            scale = max(map(largest_magnitude, [theirs.values, *arrays]))
+            xr.testing.assert_allclose(ours, theirs, rtol=tolerance, atol=tolerance * scale)
 
     def results(self):
         names = [name for name in self.scope if name.startswith("v")]
         chosen = [name for name in names if name == names[-1] or self.rng.random() < 0.3] or ["a"]
         self.lines.append(f"dask.compute({', '.join(chosen)})")
-        return [self.scope[name] for name in chosen]
+        return chosen
+
+
+def largest_magnitude(values):
+    values = np.asarray(values)
+    return abs(values[np.isfinite(values)].astype(float)).max(initial=0) if values.dtype.kind in "biuf" else 0
 
 
 def reverse(block):
@@ -140,7 +185,8 @@ def check(seed, folder, scheduler):
         program = Program(seed, folder)
         for _ in range(program.rng.integers(2, 9)):
             program.add_line()
-        collections = program.results()
+        names = program.results()
+        collections = [program.scope[name] for name in names]
 
         def compute(scheduler):
             try:
@@ -158,13 +204,8 @@ def check(seed, folder, scheduler):
             assert type(results) is type(expected), f"{results!r} instead of {expected!r}"
             return counts
         assert not counts.failed, counts.failed[0]
-        for ours, theirs in zip(results, expected, strict=True):
-            assert ours.dtype == theirs.dtype
-            if program.is_exact or theirs.dtype.kind != "f":
-                xr.testing.assert_identical(ours, theirs)
-            else:
-                scale = abs(theirs.values[np.isfinite(theirs.values)]).max(initial=50)
-                xr.testing.assert_allclose(ours, theirs, rtol=1e-4, atol=1e-4 * scale)
+        for name, ours, theirs in zip(names, results, expected, strict=True):
+            program.check_result(name, ours, theirs)
     except AssertionError as error:
         raise AssertionError("\n".join([f"seed {seed}:", *program.lines, str(error)[:1500]])) from None
     return counts
@@ -173,6 +214,8 @@ def check(seed, folder, scheduler):
 def main(first, count, *options):
     load_kernels()
     scheduler = Client(n_workers=2, threads_per_worker=1, set_as_default=False) if "--cluster" in options else get
+    if "--compare" in options:
+        dask.config.set({"starling.native": "compare"})
     failures = 0
     for seed in range(int(first), int(first) + int(count)):
         with tempfile.TemporaryDirectory() as folder:

@@ -61,3 +61,14 @@ def test_a_weighted_sum_is_bounded_by_its_products():
     weights = np.array([0, 1, -1], "f4")
     assert judge(np.array([1e-4], "f4"), np.dot, block, weights, rounding=Rounding.WEIGHTED_SUM) is None
     assert judge(np.array([0.1], "f4"), np.dot, block, weights, rounding=Rounding.WEIGHTED_SUM)
+
+
+def test_a_long_product_has_a_relative_bound():
+    block = np.full((200_000, 2), 1.000001, "f4")
+    exact = block.prod(0, "f8").astype("f4")
+    assert judge(exact, np.prod, block, axis=0, rounding=Rounding.PRODUCT) is None
+    assert judge(exact * 1.00001, np.prod, block, axis=0, rounding=Rounding.PRODUCT)
+
+
+def test_a_short_sum_gains_no_tolerance_from_a_wide_block():
+    assert judge(np.full(100_000, 2 + 1e-13), np.sum, np.ones((2, 100_000)), axis=0)

@@ -1,6 +1,7 @@
 """The direct reader of netCDF4 reads the file, the object and the type that xarray reads, or declines."""
 
 import os
+import pickle
 
 import dask
 import h5py
@@ -112,6 +113,18 @@ def test_a_process_keeps_to_its_file_when_another_takes_the_path(client, tmp_pat
         assert means() == [4] * 4
     # The worker has left no lock on it.
     xr.Dataset().to_netcdf(path, engine=engine)
+
+
+@pytest.mark.parametrize("native", ["on", "off"])
+def test_a_process_that_has_not_begun_reads_the_file_of_the_client_or_raises(client, tmp_path, native):
+    publish(tmp_path / "a.nc", 2)
+    with xr.open_dataset(tmp_path / "a.nc") as other:
+        closed = pickle.dumps(other)
+    with xr.open_dataset(tmp_path / "a.nc", chunks={}) as data, dask.config.set({"starling.native": native}):
+        publish(tmp_path / "a.nc", 4)
+        assert (data.v + 1).mean().compute(scheduler=client) == 3
+    with pytest.raises(OSError, match="has been replaced"):
+        client.submit(lambda: pickle.loads(closed).load()).result()
 
 
 def test_deleted_files_do_not_accumulate_and_an_idle_process_closes_all(tmp_path, monkeypatch):

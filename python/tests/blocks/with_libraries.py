@@ -144,6 +144,20 @@ def test_a_native_write_that_fails_is_not_repeated_by_the_original(tmp_path, mon
     assert attempts == ["c/0"]
 
 
+@pytest.mark.parametrize("engine", ["numpy", "flox"])
+@pytest.mark.parametrize(
+    ("method", "name"), [("map-reduce", "nanmean"), ("map-reduce", "nanvar"), ("blockwise", "sum")]
+)
+def test_compare_accepts_long_grouped_sums(engine, method, name):
+    values = np.random.default_rng(0).normal([[0], [288]], 1, (2, 40_000)).astype("f4")
+    labels = np.arange(40_000) // 10_000
+    result, _ = groupby_reduce(da.from_array(values, (2, 20_000)), labels, func=name, engine=engine, method=method)
+    with dask.config.set({"starling.native": "compare"}), outcomes() as counts:
+        compute(result)
+    assert counts
+    assert not counts.failed
+
+
 def test_labels_that_are_codes_give_what_their_factorization_gives():
     block, labels = np.ones((2, 200, 100)), np.arange(20_000).reshape(200, 100) % 5
     options = {"func": ("nansum", "max", "nanmean"), "fill_value": (0, -9, -7), "dtype": ("f8",) * 3, "reindex": True}
@@ -305,6 +319,16 @@ def test_a_reader_of_zarr_checks_its_first_block(kind, fault, tmp_path, monkeypa
     assert len(caught) == 1
 
 
+def test_the_error_of_a_store_is_that_of_the_read(tmp_path, monkeypatch):
+    async def refuse(store, key):
+        raise PermissionError(key)
+
+    array = zarr.create_array(open_store("obstore", tmp_path / "x")[0], data=np.ones(10))
+    monkeypatch.setattr(fetching, "_request", refuse)
+    with pytest.raises(PermissionError):
+        call(da.core.getter, array, (slice(None),))
+
+
 def test_zarr_behind_a_file_cache_is_left_to_zarr_python(tmp_path):
     zarr.create_array(tmp_path / "x", data=np.ones(10))
     options = {"simplecache": {"cache_storage": str(tmp_path / "cache")}}
@@ -364,6 +388,8 @@ def test_a_request_that_stalls_is_repeated_and_then_cancelled(faults, tmp_path, 
     call(da.core.getter, array, (slice(10), slice(None)))
     monkeypatch.setattr(fetching, "_request", faulty)
     monkeypatch.setattr(hedging, "_budget", hedging.CopyBudget())
+    for _ in range(100):
+        hedging._budget.count_request()
     np.testing.assert_array_equal(call(da.core.getter, array, (slice(None),) * 2), array[:])
     assert all(ended.acquire(timeout=60) for _ in faults)
 

@@ -30,7 +30,7 @@ from starling._dask_compat.patches import PATCHES
 from starling._frames import hooks as frame_hooks
 
 PACKAGE = Path(starling.__file__).parent
-OUTSIDE = [file for file in PACKAGE.rglob("*.py") if file.parent.name != "_dask_compat"]
+OUTSIDE = [file for file in PACKAGE.rglob("*.py") if not file.is_relative_to(PACKAGE / "_dask_compat")]
 PRIVATE_NAME = re.compile(r"(^|\.)_(?!_)")
 DOCUMENTED_MEMBERS = {"_asdict", "_current_frames", "_exit", "_fields", "_getframe", "_make", "_replace"}
 """Public members of the standard library that begin with an underscore."""

@@ -2,8 +2,8 @@
 `frame_differential.py SEED COUNT [--seconds N] [--matching PATTERN] [--timing]`.
 
 Whatever a program observes must be the same for both: values, dtypes, labels, order and partitions. A program that is
-native as a whole must also have pandas' values. `frame_exemptions.py` lists the differences that are accepted, and a run
-prints how many programs have needed each.
+native as a whole must also have pandas' values. `frame_exemptions.py` lists the differences that are accepted, and a
+run prints how many programs have needed each.
 
 A program is also flagged if its SQL grows faster than its expression, and with `--timing` if it is slow on the engine.
 One that hangs ends the run, which prints its seed and the stacks of all threads.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 import threading
 import time
 from pathlib import Path
@@ -19,10 +20,14 @@ from fsspec.implementations.local import LocalFileSystem
 from waiting import is_running, until
 
 from starling import Client, Lock, TaskTimeout
+from starling._dask_compat.sources import Repeat, repeat_for
 from starling._graph import pipeline
 
 da = pytest.importorskip("dask.array")
+xr = pytest.importorskip("xarray")
 dd = pytest.importorskip("dask.dataframe")
+
+pytestmark = pytest.mark.own_cluster
 
 FOREVER = 1e6
 
@@ -62,7 +67,8 @@ def submit_after_sibling(client: Client, act: Any, *actions: Any, **options: Any
 
     worker = min(client.nthreads())
     with dask.annotate(speculative=True):
-        client.gather([client.submit(task, workers=worker, pure=False) for _ in range(32)])
+        # They pay for four copies.
+        client.gather([client.submit(task, workers=worker, pure=False) for _ in range(128)])
         return client.submit(task, *actions, workers=worker, pure=False, **options)
 
 
@@ -117,6 +123,42 @@ def test_a_task_that_computes_gets_no_copy(client: Client, act: Any, tmp_path: P
     assert len(processes_of(tmp_path / "log")) == 1
 
 
+@pytest.mark.linux_only
+@pytest.mark.parametrize("medium", ["socket", "file"])
+def test_a_task_that_receives_bytes_gets_no_copy(client: Client, act: Any, tmp_path: Path, medium: str) -> None:
+    def receive(*actions: Any) -> int:
+        run = act(*actions)
+        with (
+            socket.create_server(("127.0.0.1", 0)) as server,
+            socket.create_connection(server.getsockname()) as sender,
+            open("/dev/zero", "rb") as file,
+        ):
+            receiver, _ = server.accept()
+            for _ in range(60):
+                time.sleep(0.04)
+                if medium == "file":
+                    file.read(32 * 1024)
+                else:
+                    sender.send(b"x")
+                    receiver.recv(1)
+            receiver.close()
+        return run
+
+    assert submit_after_sibling(client, receive, 0).result() == 1
+    assert len(processes_of(tmp_path / "log")) == 1
+
+
+def test_copies_stay_a_small_share_of_the_tasks(act: Any, tmp_path: Path) -> None:
+    def task(is_slow: bool) -> None:
+        if is_slow:
+            act(*[1.5] * 99)
+
+    with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client, dask.annotate(speculative=True):
+        for is_slow in [False] * 20 + [True] * 5:
+            client.submit(task, is_slow, pure=False).result()
+    assert len(processes_of(tmp_path / "log")) <= 5 + 2
+
+
 def test_a_cancellation_ends_both_processes(client: Client, act: Any, tmp_path: Path) -> None:
     future = submit_after_sibling(client, act, *[FOREVER] * 9)
     until(lambda: len(processes_of(tmp_path / "log")) > 1)
@@ -139,7 +181,7 @@ def test_a_timeout_ends_all_copies(client: Client, act: Any) -> None:
         submit_after_sibling(client, act, *[FOREVER] * 9, task_timeout=3).result()
 
 
-@pytest.mark.parametrize("count", [8, 3000])
+@pytest.mark.parametrize("count", [200, 3000])
 def test_a_read_that_stalls_does_not_hold_an_array(client: Client, act: Any, tmp_path: Path, count: int) -> None:
     class Source:
         shape, ndim, dtype = (count,), 1, np.dtype(int)
@@ -150,7 +192,8 @@ def test_a_read_that_stalls_does_not_hold_an_array(client: Client, act: Any, tmp
             return np.arange(count)[index]
 
     array = da.from_array(Source(), chunks=1, name=False, meta=np.zeros(0, int))
-    assert (2 * array).sum().compute(scheduler=client) == count * (count - 1)
+    with dask.annotate(speculative=True):
+        assert (2 * array).sum().compute(scheduler=client) == count * (count - 1)
     until(lambda: not is_running(processes_of(tmp_path / "log")[0]))
 
 
@@ -180,7 +223,13 @@ def test_reads_of_arrays_are_speculative_unless_other_code_runs_with_them(
         def __setitem__(self, index: Any, block: Any) -> None:
             pass
 
-    array = da.from_array(Stored(), chunks=(1, -1), name=False)
+    xr.Dataset({"v": (("y", "x"), np.ones(Stored.shape))}).to_netcdf(tmp_path / "a.nc")
+    array = xr.open_dataset(tmp_path / "a.nc", chunks={"y": 1}).v.data
+    own = da.from_array(Stored(), chunks=(1, -1), name=False)
+    assert count_speculative(own.max(1)) == 0
+    assert count_speculative((own + array).max(1)) == 0
+    locked = xr.open_dataset(tmp_path / "a.nc", chunks={"y": 1}, from_array_kwargs={"lock": True})
+    assert count_speculative(locked.v.data.max(1)) == 0
     assert count_speculative(np.exp(array[:, ::2] + 1).astype("f4").max(1)) == 4
     assert count_speculative(array.map_blocks(lambda block: block).max(1)) == 0
     assert count_speculative(da.ones(4, chunks=1).sum()) == 0
@@ -204,6 +253,32 @@ def test_reads_of_frames_and_bags_are_speculative_and_writes_are_not(count_specu
         assert count_speculative(read.to_parquet(tmp_path / "out", compute=False)) == 0
     lines = dask.bag.read_text(str(tmp_path / "csv/*"))
     assert (count_speculative(lines.count()), count_speculative(lines.map(lambda line: line))) == (2, 0)
+
+
+def test_a_read_of_a_frame_is_speculative_only_for_a_known_source(count_speculative: Any, tmp_path: Path) -> None:
+    class OwnFiles(LocalFileSystem):
+        pass
+
+    assert repeat_for(OwnFiles()) is Repeat.NOTHING
+    data = pd.DataFrame({"a": range(8)})
+    data.to_csv(tmp_path / "a.csv")
+    data.to_parquet(parquet := str(tmp_path / "a.parquet"))
+    cached = {"simplecache": {"cache_storage": str(tmp_path / "cache")}}
+    assert count_speculative(dd.read_csv(tmp_path / "a.csv")) == 1
+    assert count_speculative(dd.read_parquet(parquet)) == 1
+    assert count_speculative(dd.read_parquet(parquet, filesystem="arrow")) == 1
+    data.to_json(tmp_path / "a.json", orient="records", lines=True)
+    assert count_speculative(dd.read_json(str(tmp_path / "a.json"))) == 1
+    (tmp_path / "paths").write_text(f"path\n{tmp_path}/a.csv")
+    for unsafe in (
+        dd.read_csv(tmp_path / "paths").path.map(pd.read_csv, meta=("path", object)).isna(),
+        dd.read_csv(f"simplecache::file://{tmp_path}/a.csv", storage_options=cached),
+        dd.read_csv(tmp_path / "a.csv", converters={"a": lambda text: int(text)}),
+        dd.read_parquet(f"simplecache::file://{parquet}", storage_options=cached),
+        dd.read_parquet(parquet, open_file_options={"open_file_func": lambda path, **_: Path(path).open("rb")}),  # noqa: SIM115
+        dask.bag.read_text("/dev/null"),
+    ):
+        assert count_speculative(unsafe) == 0
 
 
 def test_a_delayed_call_is_speculative_only_by_annotation(count_speculative: Any) -> None:

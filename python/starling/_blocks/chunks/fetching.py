@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
+from starling._blocks.decline import StoreFailed
 from starling._worker.stalled_requests.hedging import hedged
 from starling._worker.stalled_requests.limits import concurrency_limit
 
@@ -63,7 +64,10 @@ class Fetcher:
         if request is None:
             self._expected = deque(other for other in self._expected if other.identity != chunk.identity)
         self._request_ahead()
-        return await (self._fetch(chunk) if request is None else request.task)
+        try:
+            return await (self._fetch(chunk) if request is None else request.task)
+        except Exception as error:
+            raise StoreFailed(error) from error
 
     def _request_ahead(self) -> None:
         nbytes = sum(request.chunk.nbytes for request in self._requests.values())

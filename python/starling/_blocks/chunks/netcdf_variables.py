@@ -21,6 +21,8 @@ _DEFLATE: Final = 1
 _SHUFFLE: Final = 2
 _CHUNK_BYTES_MIN: Final = 16 * 1024
 """HDF5 loops over smaller chunks faster than Python does."""
+_OWN_CHECK_CHUNKS_MIN: Final = 32
+"""A variable with fewer shares its check with its like in the folder. `open_mfdataset` would read much of it twice."""
 
 
 class NetcdfChunks:
@@ -49,8 +51,8 @@ class NetcdfChunks:
         with file, self._open_dataset(file) as dataset:
             is_shuffled = _is_shuffled(dataset)
             box = _box_of(dataset, index)
-            # The files of `open_mfdataset` often have one block each, and a check of each would read all twice.
-            name = f"{dataset.name} in {os.path.dirname(self._path)}"
+            is_large = dataset.size >= _OWN_CHECK_CHUNKS_MIN * np.prod(box.chunks)
+            name = f"{dataset.name} in {self._path if is_large else os.path.dirname(self._path)}"
             layout = type(self._wrapper).__name__, dataset.dtype, box.chunks, is_shuffled
             check = first_blocks.check_of(name, layout)
             check.require_not_failed()

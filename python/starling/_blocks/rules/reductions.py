@@ -217,8 +217,8 @@ pure("numpy", "max", _fold_rule(MAX, np.maximum))
 pure("numpy", "min", _fold_rule(MIN, np.minimum))
 pure("numpy", "sum", _fold_rule(SUM, np.add))
 pure("numpy", "nansum", _fold_rule(SUM, None, skips_nan=True))
-pure("numpy", "prod", Rule(product, _fold_example, rounding=Rounding.REDUCTION, reduces_by=np.multiply))
-pure("numpy", "nanprod", Rule(product, _fold_example, rounding=Rounding.REDUCTION))
+pure("numpy", "prod", Rule(product, _fold_example, rounding=Rounding.PRODUCT, reduces_by=np.multiply))
+pure("numpy", "nanprod", Rule(product, _fold_example, rounding=Rounding.PRODUCT))
 for _name in "cumsum", "nancumsum":
     pure("numpy", _name, Rule(cumsum, lambda _, block: example(np.tile(block, 9), 0)))
 for _name in "argmax", "argmin", "cumprod", "nancumprod", "nanmax", "nanmin":

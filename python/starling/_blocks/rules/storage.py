@@ -7,6 +7,7 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
+from starling._blocks.chunks.fetching import task_fetcher
 from starling._blocks.chunks.netcdf_variables import NetcdfChunks
 from starling._blocks.chunks.zarr_arrays import ZarrChunks, class_name
 from starling._blocks.decline import Declined, StoreFailed, is_dry_run, require, require_values
@@ -15,6 +16,7 @@ from starling._blocks.engine.lazy import Array, Block, DType, as_block
 from starling._blocks.rules.declaring import Original, example, pure
 from starling._dask_compat import block_functions
 from starling._dask_compat.known_functions import Check, Example, Role, Rule, add_rule, file_functions
+from starling._dask_compat.sources import Repeat, repeat_for
 from starling.errors import FutureCancelledError
 
 _NETCDF_WRAPPERS: Final = ("xarray.NetCDF4ArrayWrapper", "xarray.H5NetCDFArrayWrapper")
@@ -88,6 +90,16 @@ def is_remote(*args: Any) -> bool:
 
 
 def read(_: Original, source: Any, index: Any, asarray: bool = True, lock: object = None) -> Encoded:
+    try:
+        return _read_directly(source, index, asarray, lock)
+    except Declined:
+        if repeat_for(source) is Repeat.REQUEST:
+            with task_fetcher() as fetcher:
+                fetcher.wait_for_requests()
+        raise
+
+
+def _read_directly(source: Any, index: Any, asarray: bool, lock: object) -> Encoded:
     plan = plan_read(source, index, asarray, lock)
     if not is_dry_run():
         return Encoded(plan.chunks.read(plan.selection), plan.decoders)

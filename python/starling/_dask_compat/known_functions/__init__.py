@@ -5,7 +5,7 @@ beside the rule, in `_blocks/rules/`. Those of readers and writers are in `file_
 without NumPy. This package imports neither Dask nor NumPy.
 """
 
-from starling._dask_compat.known_functions import file_functions
+from starling._dask_compat.known_functions import computing_functions, file_functions
 from starling._dask_compat.known_functions.record import (
     Access,
     Check,
@@ -39,6 +39,7 @@ __all__ = [
     "Source",
     "add_rule",
     "all_records",
+    "computing_functions",
     "file_functions",
     "find_function",
     "known_name",

@@ -27,7 +27,7 @@ def _writer(name: str, method: str) -> KnownFunction:
     return KnownFunction(name, access=Access.WRITES, writer=method)
 
 
-READ_JSON: Final = _reader("dask:read_json_file", Source.OPEN_FILE)
+READ_JSON: Final = KnownFunction("dask:read_json_file", access=Access.READS, source=Source.OPEN_FILE, feeds_parser=True)
 READERS: Final = register(
     _block_reader("dask:getter"),
     _block_reader("dask:getter_inline"),
@@ -41,7 +41,7 @@ READERS: Final = register(
     _reader("dask:ReadParquetPyarrowFS._fragment_to_table", Source.ARROW_FRAGMENTS),
 )
 
-PARSE_CSV: Final = KnownFunction("dask:_read_csv")
+PARSE_CSV: Final = KnownFunction("dask:_read_csv", feeds_parser=True)
 """It takes the bytes that a reader has read."""
 register(PARSE_CSV)
 
@@ -70,3 +70,5 @@ WRITERS: Final = register(
     _writer("dask:_to_sql_chunk", "to_sql"),
     _writer("dask:_to_textfiles_chunk", "to_textfiles"),
 )
+# It removes the files that earlier attempts of `to_parquet` have left.
+register(KnownFunction("starling:_finish_write", access=Access.WRITES))

@@ -69,6 +69,8 @@ class KnownFunction:
     """Set for all and only readers."""
     writer: str | None = None
     """For a writer of a library: the methods whose tasks call it, as messages name them."""
+    feeds_parser: bool = False
+    """True if it takes a function such as `pandas.read_csv`, and gives it bytes or an open file, never a path."""
     role: Role = Role.OTHER
     rule: Rule | None = None
 
@@ -95,6 +97,8 @@ class Rounding(enum.Enum):
     EXACT = enum.auto()
     REDUCTION = enum.auto()
     """It combines the elements of its first argument in another order. That is a block, or has partial results."""
+    PRODUCT = enum.auto()
+    """It multiplies the elements of a block in another order."""
     WEIGHTED_SUM = enum.auto()
     """It sums the products of its arrays in another order."""
     FIT = enum.auto()

@@ -2,7 +2,7 @@
 
 A request has stalled if the whole process has received nothing for far longer than others like it took. While bytes
 arrive, it may be their request, or wait behind it on a slow link, and a copy would only add to the load. The times are
-half of those for tasks, in `runtime/src/siblings.rs`.
+shorter than those for tasks, in `runtime/src/siblings.rs`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _SAMPLES_MAX: Final = 32
 _STALL_FACTOR: Final = 5
 """A stall lasts this many times the upper quartile of the recent durations."""
 _STALL_SECONDS_MIN: Final = 0.25
-_STALL_SECONDS_DEFAULT: Final = 2.5
+_STALL_SECONDS_DEFAULT: Final = 4.0
 _BACKOFF_FACTOR: Final = 4
 _POLL_SECONDS: Final = 0.25
 
@@ -44,7 +44,7 @@ class CopyBudget:
     """Keeps the copies to a small share of the requests, since a server that is slow for all gains nothing by more."""
 
     _SHARE: Final = 0.03
-    _INITIAL: Final = 2.0
+    _INITIAL: Final = 1.0
     _SAVED_MAX: Final = 8.0
     _REFILL_SECONDS: Final = 30.0
     """A request that blocks all others earns nothing. So after this much silence it gets a copy anyway."""
@@ -95,8 +95,7 @@ async def _race(
         while True:
             done, running = await asyncio.wait(running, timeout=_POLL_SECONDS, return_when=asyncio.FIRST_COMPLETED)
             for attempt in done:
-                # The error of a copy never counts, since the copying may have caused it.
-                if attempt is original or _has_succeeded(attempt):
+                if attempt is original or _has_data(attempt):
                     return attempt.result()
             stall_seconds = backoff * _stall_seconds(durations)
             waited = time.monotonic() - sent_at
@@ -128,12 +127,15 @@ def _send(request: Callable[[], Coroutine[Any, Any, _Response]], in_flight: set[
     in_flight.add(task)
     task.add_done_callback(in_flight.discard)
     # asyncio logs an exception that nobody has asked for.
-    task.add_done_callback(_has_succeeded)
+    task.add_done_callback(_has_data)
     return task
 
 
-def _has_succeeded(task: asyncio.Task[Any]) -> bool:
-    return not task.cancelled() and task.exception() is None
+def _has_data(task: asyncio.Task[Any]) -> bool:
+    """A server may refuse a copy because it is one. Libraries turn some refusals into "no such file"."""
+    if task.cancelled() or task.exception() is not None:
+        return False
+    return task.result() is not None and task.result() is not False
 
 
 def _has_room(source: object) -> bool:
