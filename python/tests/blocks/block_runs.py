@@ -25,6 +25,7 @@ from starling._core import kernel_library
 from starling._dask_compat import graphs
 from starling._dask_compat.block_functions import helper_of
 from starling._dask_compat.known_functions import UFUNC, Access, Check, all_records, find_function
+from starling._dask_compat.releases import version_of
 from starling._graph import culling, order, splitting
 from starling._graph.graph import TaskGraph
 
@@ -133,9 +134,12 @@ def assert_rule_is_checked(record):
         assert record.access is Access.READS
         return
     for module in record.modules:
-        importlib.import_module(module)
+        # Only some releases have each of a function's modules.
+        with contextlib.suppress(ModuleNotFoundError):
+            importlib.import_module(module)
     function = np.hypot if record.name == UFUNC else find_function(record.name)
-    for helper in rule.helpers + rule.later_helpers:
+    has_later_helpers = record.package != "flox" or version_of("flox") >= (0, 11)
+    for helper in rule.helpers + (rule.later_helpers if has_later_helpers else ()):
         helper_of(function, helper)
     assert checks.try_example(rule, function) is None, record.name
 

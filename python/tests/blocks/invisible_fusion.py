@@ -245,9 +245,20 @@ def cluster():
         yield client
 
 
-@pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + CASE_COUNT))
-def test_fusion_changes_no_outcome_and_no_write(cluster, tmp_path, seed):
-    case = generate_case(seed)
+def pair(first, second):
+    return Case([first, second], "client.compute", retries=1, optimizes=True, chunks=(4, 4), logs_writes=True)
+
+
+# In few random cases is one of these the only fault.
+CASES = {
+    "cancelled write": pair(Result("read", "store", Fault.CANCELLED), Result("read", "mean", Fault.NONE)),
+    "retried update": pair(Result("shifted", "update", Fault.NONE), Result("shifted", "mean", Fault.READ_FAILS_ONCE)),
+    **{f"seed {seed}": generate_case(seed) for seed in range(FIRST_SEED, FIRST_SEED + CASE_COUNT)},
+}
+
+
+@pytest.mark.parametrize("case", CASES.values(), ids=list(CASES))
+def test_fusion_changes_no_outcome_and_no_write(cluster, tmp_path, case):
     with dask.config.set({"starling.native": "off"}):
         plain = Run(cluster, case, tmp_path / "plain")
         expected = plain.outcomes()

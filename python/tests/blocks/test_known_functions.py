@@ -9,6 +9,7 @@ from block_runs import assert_rule_is_checked, call, load_kernels, needs_librari
 from dask.array import core, reductions
 
 from starling._dask_compat.known_functions import Access, record_of, registry
+from starling._dask_compat.releases import version_of
 from starling.errors import NativeWarning
 
 pytestmark = pytest.mark.linux_only
@@ -28,6 +29,8 @@ def change_rule(monkeypatch, function, **changes):
 
 def test_each_rule_has_its_helpers_and_a_check_that_a_wrong_rule_fails():
     records = [record for record in records_with_rules() if not needs_libraries(record)]
+    if version_of("dask") < (2026,):
+        records = [record for record in records if record.name != "dask:_custom_nanquantile"]
     assert len(records) > 60
     for record in records:
         assert_rule_is_checked(record)
