@@ -11,6 +11,9 @@ from typing import Any, Final
 from starling._dask_compat.releases import Version, format_version, name_release, version_of
 from starling._protocol.function_pickles import global_names
 
+SHUFFLE_MODULE: Final = "dask.array._shuffle"
+TASK_SPEC_MODULE: Final = "dask._task_spec"
+
 VERSIONS: Final[dict[str, tuple[Version, Version]]] = {
     "dask": ((2025, 4), (2028,)),
     "flox": ((0, 10), (1,)),

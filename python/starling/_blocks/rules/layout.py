@@ -14,6 +14,7 @@ from starling._blocks.decline import require
 from starling._blocks.engine import lazy, passes, steps
 from starling._blocks.engine.lazy import Block, Lazy, LazyList, as_block
 from starling._blocks.rules.declaring import Original, example, pure
+from starling._dask_compat.block_functions import SHUFFLE_MODULE, TASK_SPEC_MODULE
 from starling._dask_compat.known_functions import Role, Rule
 
 
@@ -88,13 +89,13 @@ def _concatenate(blocks: list[Block], grid: tuple[int, ...]) -> Block:
 _layout_rule: Final = functools.partial(Rule, is_worthwhile=False)
 
 pure(
-    "dask._task_spec",
+    TASK_SPEC_MODULE,
     "_identity_cast",
     _layout_rule(make_list, lambda _, block: example(block, 1, typ=list), is_for_any_size=True),
     role=Role.COLLECTS,
 )
 pure(
-    "dask._task_spec",
+    TASK_SPEC_MODULE,
     "NestedContainer.to_container",
     _layout_rule(make_list, lambda _, block: example(block, 1, constructor=list), is_for_any_size=True),
     role=Role.COLLECTS,
@@ -118,8 +119,8 @@ pure(
 
 # The other functions that move elements.
 pure("_operator", "getitem")
-pure("dask.array._shuffle", "_getitem")
-pure("dask.array._shuffle", "concatenate_arrays")
+pure(SHUFFLE_MODULE, "_getitem")
+pure(SHUFFLE_MODULE, "concatenate_arrays")
 pure("dask.array.core", "_np_vindex")
 pure("dask.array.core", "concatenate3")
 pure("dask.array.core", "finalize", role=Role.COLLECTS)
