@@ -161,10 +161,13 @@ class JournalRun:
         heartbeat, run = self._lease.dead_run, self.contents.last_run
         if heartbeat is None or (info := self.contents.runs.get(run)) is None or info.has_all_records:
             return
-        info.ended = max(info.ended, heartbeat.time)
-        info.has_all_records = heartbeat.is_of_this_machine and isinstance(self.folder, LocalFolder)
+        info.add_end(heartbeat.time, heartbeat.is_of_this_machine and isinstance(self.folder, LocalFolder))
+        self._record_end(run, info.ended, info.has_all_records)
+
+    def _record_end(self, run: int, ended: float, has_all_records: bool) -> None:
+        """It has a writer of its own, since it matters most when the journal has reached its limit."""
         writer = Writer(Destination(self.folder.location, run, None), lambda reason: None)
-        writer.append(Kind.END_OF_RUN, records.NO_KEY, records.encode_json([info.ended, info.has_all_records]))
+        writer.append(Kind.END_OF_RUN, records.NO_KEY, records.encode_json([ended, has_all_records]))
         writer.end_segment()
 
     def _begin_effects(self) -> None:
@@ -357,6 +360,8 @@ class JournalRun:
         with self._stopping:
             was_saving, self.is_saving = self.is_saving, False
         if was_saving and not self._is_finished:
+            if self._has_manifest:
+                self._record_end(self.run, time.time(), has_all_records=False)
             warn(f"no more results are saved in the journal {self.root.location}: {reason}. The job continues")
 
     def handle_event(self, event: tuple[float, Any]) -> None:
@@ -419,6 +424,8 @@ class JournalRun:
         has_all_records = isinstance(self.folder, LocalFolder)
         self.append(Kind.END_OF_RUN, records.NO_KEY, records.encode_json([time.time(), has_all_records]))
         self.writer.end_segment()
+        if self._has_manifest and not (self.is_saving or self._is_finished):
+            self._record_end(self.run, time.time(), has_all_records=False)
         self.is_saving = False
         self.copies.report(is_last=True)
         self.script.warn_of_appends()

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import functools
+import itertools
+import os
 import sys
 import threading
 import time
@@ -11,12 +14,15 @@ from typing import Any, Final
 from starling._core import task_context
 from starling._protocol.wire import Buffer, Received
 from starling._resume import saving
-from starling._resume.journal import records, save_requests
+from starling._resume.journal import contents, records, save_requests
+from starling._resume.journal.folder import open_folder
 from starling._resume.journal.records import Kind
 from starling._resume.journal.save_requests import Priority
+from starling._resume.journal.writer import Destination
 from starling._resume.observing import hooks, libraries, observer, stamps
 from starling._resume.observing.accesses import Accesses
 from starling._resume.observing.observer import Unobserved
+from starling.errors import ResumeError
 
 _FLUSH_AFTER_SECONDS: Final = 0.002
 """The records of a `map` whose tasks are quicker are written in batches."""
@@ -64,6 +70,8 @@ class Recording:
             may_keep_state = bool(flags & save_requests.MAY_KEEP_STATE)
             self._accesses = Accesses(self._stream.log, self._request.receipts, may_keep_state, folders)
             self._accesses.guards = self._files.guards
+            if any(files.are_new for files in itertools.chain(*self._files.outputs.values())):
+                self._accesses.check_dataset_file = functools.partial(_refuse_foreign_file, self._request.destination)
         return self._accesses
 
     def stamp_open_files(self) -> None:
@@ -140,6 +148,20 @@ class Recording:
         execution.state = self._stream.state()
         self._stream.writer.append(Kind.EXECUTION, accesses.id, execution.encode(receipts))
         return receipts
+
+
+def _refuse_foreign_file(encoded_destination: bytes, path: str) -> None:
+    """An existing file may also be that of an earlier attempt of this task."""
+    if not os.path.exists(path):
+        return
+    destination = Destination.decode(encoded_destination)
+    saved = contents.read_job(open_folder(destination.location))
+    if (info := saved.runs.get(destination.run)) is None or info.has_recorded_end:
+        return
+    # The worker's working directory may differ from the client's, which reads like a moved project.
+    begun = {snapshot.path for run, snapshot in saved.dataset_files if run == destination.run}
+    if info.relocation.present_path(path) not in begun:
+        raise ResumeError(f"something else has just written {path}: run the program again, which chooses another name")
 
 
 def _note_native_packages() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import sqlite3
+import subprocess
 import uuid
 from collections.abc import Callable
 from pathlib import Path
@@ -226,9 +227,34 @@ def test_an_append_keeps_the_files_of_another_job_that_have_its_names(runs: Runs
     assert (runs.run(program), runs.run(program)) == (2, 0)
     assert numbers_in(store) == [*range(2 * PARTS), 100, 100, 101, 101]
     store.write(f"out/{finished[0]}", rows(200, 1).to_parquet())
-    with pytest.raises(ResumeError, match=f"{finished[0]} in an earlier run, which cannot be taken back"):
+    with pytest.raises(ResumeError, match=f"{finished[0]}, which something else has written since"):
         runs.run(program)
     assert 200 in numbers_in(store)
+
+
+def test_an_append_keeps_a_file_that_another_job_writes_during_the_run(runs: Runs, store: Store) -> None:
+    def program(has_rival: bool = False) -> None:
+        append = write(store, costly(runs, rows(parts=1)), append=True, compute=False)
+        if has_rival:
+            subprocess.run(["cp", store / "other", store / "out/part.0.parquet"], check=True)
+        append.compute()
+
+    store.write("other", rows(100, 1).to_parquet())
+    runs.crash(program, 0)
+    with pytest.raises(ResumeError, match=r"has just written .*part\.0\.parquet"):
+        runs.run(lambda: program(has_rival=True))
+    runs.run(program)
+    assert numbers_in(store) == [0, 1, 100, 101]
+
+
+def test_an_append_is_not_doubled_after_the_saving_has_stopped(runs: Runs, store: Store) -> None:
+    with runs.client() as client:
+        append = write(store, costly(runs, rows()), append=True, compute=False)
+        with pytest.warns(RuntimeWarning, match="no more results are saved"):
+            client._job.stop_saving("it has reached its limit")
+        append.compute()
+    runs.run(lambda: write(store, costly(runs, rows()), append=True))
+    assert numbers_in(store) == list(range(2 * PARTS))
 
 
 def test_the_mode_x_overwrites_only_the_files_of_the_job(runs: Runs, tmp_path: Path) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import functools
+import json
 import os
 import signal
 import sqlite3
@@ -377,6 +378,30 @@ def test_a_script_that_records_its_progress_keeps_the_files_of_finished_tasks(tm
     launch(tmp_path, "job.py", "1", "ab", "progress")
     result, messages = launch(tmp_path, "job.py", "0", "abc", "progress")
     assert (result, "only an earlier run has written a.png, b.png" in messages) == ("['a', 'b', 'c']\n", True)
+
+
+def test_what_release_0_2_has_set_aside_goes_back_unless_something_newer_is_there(job: Job) -> None:
+    function = by_value("def f(): open(path, 'w').write('task'); print(item, file=open(folder + b'/rows', 'a'))")
+    job.run(function, "abc")
+    job.run(function, "")
+    (folder,) = job.folder.glob("journal/starling-job-*")
+    for file in folder.iterdir():
+        old = [records.header()]
+        for kind, key, body in records.decode(file.name, file.read_bytes())[0]:
+            if kind == records.Kind.MANIFEST:
+                body = records.encode_json({**json.loads(body), "text": None})
+            if kind <= records.Kind.ABSORBED:
+                old.append(records.encode(records.checksum_seed(file.name), kind, key, body))
+        file.write_bytes(b"".join(old))
+    (folder / "undone").mkdir()
+    for path in (job.folder / "a", job.folder / "b"):
+        path.rename(folder / "undone" / records.digest(os.fsencode(path)).hex())
+    (job.folder / "c").rename(job.folder / ".c.starling-undone")
+    (job.folder / "rows").unlink()
+    (job.folder / "b").write_text("newer")
+    assert job.run(function, "ac")[1] == 0
+    assert [(job.folder / name).read_text() for name in (*"abc", "rows")] == ["task", "newer", "task", "a\nb\nc\n"]
+    assert [copy.read_text() for copy in job.folder.glob("journal/starling-kept-*/**/b")] == ["task"]
 
 
 def test_a_journal_of_format_1_is_used_after_a_warning(job: Job) -> None:

@@ -13,6 +13,9 @@ from starling._resume.dask_io.location import Location, submission
 class Files:
     """Files whose names are known in advance. It implements `save_requests.Outputs`, and so do its subclasses."""
 
+    are_new = False
+    """True if the task must not write over a file of another job, which has appended to the data set meanwhile."""
+
     def __init__(self, folder: Location, names: Sequence[str], is_verifiable: bool = True) -> None:
         self.folder, self.names, self.is_verifiable = folder, list(names), is_verifiable
 

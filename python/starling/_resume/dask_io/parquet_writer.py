@@ -26,8 +26,7 @@ from starling._resume.dask_io.targets import Mode, Target, WriteCall
 from starling._resume.dask_io.tracker import earlier_manifests, remove_earlier_manifests
 from starling._resume.dask_io.write_rules import parquet_file_name
 from starling._resume.dask_io.writer_context import WriterContext
-from starling._resume.effects.take_back import OTHER_WRITER
-from starling._resume.summary import START_OVER, enumerate_files, repeated_effects
+from starling._resume.summary import FINISH_ANYWAY, START_OVER, enumerate_files
 from starling.errors import ResumeError
 
 _FIXED_NAMES_MAX: Final = 1000
@@ -125,9 +124,13 @@ def _append(context: WriterContext, target: Target, write: Callable[[], Any], ar
 def _check_other_writers(context: WriterContext, target: Target, taken: Iterable[str], has_same_base: bool) -> None:
     """Takes the foreign files with the names of this job's. One that the job has written may still have its rows."""
     files = map(target.location.join, taken)
-    changed = [file.url for file in files if context.job.files.ownership.has_written(file)]
+    knows_all_runs = all(run.has_recorded_end for run in context.job.contents.runs.values())
+    changed = [file.url for file in files if not knows_all_runs or context.job.files.ownership.has_written(file)]
     if changed and not context.job.options.resume_anyway:
-        raise repeated_effects(changed, OTHER_WRITER)
+        raise ResumeError(
+            f"an earlier run has appended {enumerate_files(changed)}, which something else has written since: rename "
+            f"it if it has another job's rows, or else move it away, and run the program again, {FINISH_ANYWAY}"
+        )
     if not has_same_base and target.remaining_calls[0].details["writes_metadata"]:
         own = enumerate_files(_files_of(target, target.remaining_calls))
         raise ResumeError(

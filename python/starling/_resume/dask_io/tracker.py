@@ -91,6 +91,9 @@ class FileTracker:
                     if not is_skipped and (target.is_protected or not files.is_verifiable):
                         target.leftovers.remove(names)
                     target.leftovers.claim(names)
+                    if target.is_protected and self._job.is_resuming and not isinstance(files, ZarrChunks):
+                        # The worker looks for the records of a first attempt, which an object store gets late.
+                        files.are_new = isinstance(self._job.folder, LocalFolder)
         for target, names in chunks.items():
             target.record_pending_call()
             target.record_files(names)

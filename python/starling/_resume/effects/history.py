@@ -146,8 +146,13 @@ class FileHistory:
             return False
         if effect.snapshot is not None and effect.snapshot.is_final:
             return False
-        if stamp in (MISSING, FOLDER):
-            return not effect.is_in_place
+        if stamp == FOLDER:
+            return effect.before == MISSING
+        if effect.after == MISSING:
+            return False
+        if stamp == MISSING:
+            # Only Starling 0.2 records neither the function nor a removal.
+            return not (effect.execution.function or effect.is_in_place)
         run, file = self._runs[effect.execution.run], FileStamp.parse(stamp)
         if file is not None and file.mtime_ns / 1e9 >= effect.change.time - _TIME_RESOLUTION_SECONDS:
             return run.was_alive_at(file.mtime_ns / 1e9)

@@ -104,6 +104,8 @@ def read_job(folder: Folder, script: str | None = None) -> Contents:
             contents.has_unobserved_runs |= (data or b"").startswith(records.header(records.UNOBSERVED_VERSION))
             for kind, key, body in intact:
                 reader.add(run, name, kind, key, body)
+            if is_damaged and run in contents.runs:
+                contents.runs[run].may_lack_records = True
     return contents
 
 
@@ -162,8 +164,7 @@ class _Reader:
         elif kind == Kind.LINEAGES:
             contents.lineages.update(_LINEAGE.iter_unpack(body))
         elif kind == Kind.END_OF_RUN:
-            time, contents.runs[run].has_all_records = json.loads(body)
-            self._note_alive(run, time)
+            contents.runs[run].add_end(*json.loads(body))
         elif kind == Kind.STAMPS:
             self._add_stamps(run, key, json.loads(body))
         elif kind == Kind.DRAWS:

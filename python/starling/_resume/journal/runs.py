@@ -22,8 +22,18 @@ class RunInfo:
     started: float
     ended: float
     """The last time at which it is known to have been alive."""
-    has_all_records: bool = False
-    """False if its last records may be lost, as with its machine."""
+    has_recorded_end: bool = False
+    may_lack_records: bool = False
+    """True if its machine may have been lost, its saving has stopped, or one of its files is damaged."""
+
+    @property
+    def has_all_records(self) -> bool:
+        return self.has_recorded_end and not self.may_lack_records
+
+    def add_end(self, time: float, has_all_records: bool) -> None:
+        self.ended = max(self.ended, time)
+        self.has_recorded_end = True
+        self.may_lack_records |= not has_all_records
 
     def was_alive_at(self, time: float) -> bool:
         return self.started - CLOCK_SKEW_SECONDS <= time <= self.ended + GRACE_SECONDS

@@ -39,6 +39,8 @@ class Priority(enum.IntEnum):
 class Outputs(Protocol):
     """What a task of a known writer writes. The object is pickled with the task's save request."""
 
+    are_new: bool
+
     @property
     def name(self) -> str:
         """One of the files, or their folder."""

@@ -47,6 +47,8 @@ class Accesses:
         """Why the task cannot be accounted for."""
         self.guards = b""
         """The files with effects that this task might repeat. Adding to one raises `ResumeError` in the task."""
+        self.check_dataset_file: Callable[[str], None] | None = None
+        """Called before a known writer opens a file."""
         self._inputs: dict[str, str] = {}
         self._kept: set[str] = set()
         # The stamp of each written path before the task's first change.
@@ -135,6 +137,12 @@ class Accesses:
     def remove(self, caller: Caller, path: str) -> None:
         if not self.is_known_writer(caller):
             self.write(caller, path)
+            self._note_removal(path)
+
+    def _note_removal(self, path: str) -> None:
+        """Otherwise the user may have removed the file, which must then not come back."""
+        if self.written.get(path, MISSING) != MISSING:
+            self._record_snapshot(path, MISSING, False)
 
     def _check_guards(self, path: str) -> None:
         if self.guards and stamps.guard_of(path, stamps.status(path)) in self.guards:
@@ -143,6 +151,8 @@ class Accesses:
     def _begin_dataset_file(self, path: str) -> None:
         # Zarr renames such a file when it is complete.
         if path not in self._dataset_files and not path.endswith(".partial"):
+            if self.check_dataset_file is not None:
+                self.check_dataset_file(path)
             self._dataset_files.add(path)
             self._log(Kind.DATASET_FILE, NO_KEY, encode_json(Snapshot(path, "", time.time(), False)))
 
@@ -204,6 +214,7 @@ class Accesses:
         if all(self._is_own(path) or path in self._written_whole for path in paths):
             for path in paths:
                 self.write(caller, destination + path[len(source) :])
+                self._note_removal(path)
         else:
             self.read(caller, stamps.TREE + source)
             self._moved.append(destination)
