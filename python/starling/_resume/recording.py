@@ -70,7 +70,10 @@ class Recording:
             may_keep_state = bool(flags & save_requests.MAY_KEEP_STATE)
             self._accesses = Accesses(self._stream.log, self._request.receipts, may_keep_state, folders)
             self._accesses.guards = self._files.guards
-            if any(files.are_new for files in itertools.chain(*self._files.outputs.values())):
+            written = list(itertools.chain(*self._files.outputs.values()))
+            if self._stream.writer.is_local and any(files.syncs_start for files in written):
+                self._accesses.sync_records = self._stream.writer.sync
+            if any(files.are_new for files in written):
                 self._accesses.check_dataset_file = functools.partial(_refuse_foreign_file, self._request.destination)
         return self._accesses
 

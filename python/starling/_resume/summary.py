@@ -109,7 +109,8 @@ def repeated_effects(paths: Collection[str], reason: str) -> ResumeError:
 
 def effects_of_other_tasks(paths: Collection[str]) -> ResumeError:
     return ResumeError(
-        f"tasks with other code or arguments have already added to or updated {enumerate_files(paths)}, and this run "
+        "tasks with other code or arguments, or of the project of which this is a copy, "
+        f"have already added to or updated {enumerate_files(paths)}, and this run "
         f"might repeat that: remove or restore what they have changed and run the program again, {FINISH_ANYWAY}"
     )
 

@@ -188,9 +188,33 @@ def test_the_outputs_for_other_arguments_stay_and_are_listed(project: Project) -
     assert ((project / "rows").read_text(), len(list(project.folder.glob("?-?")))) == (f"0\n1\n2\n{ALL_ROWS}", 8)
 
 
-def test_tasks_that_take_the_time_leave_each_row_once(project: Project) -> None:
+def test_tasks_that_take_the_time_are_other_tasks(project: Project) -> None:
     project.kill("append(item); halt(item)", IN_TURN.replace("*sys.argv[1:]", "time.time()"))
+    assert "`task` has other arguments or variables than in an earlier run, whose part of rows" in project.resume()
+    assert (project / "rows").read_text() == f"0\n1\n2\n{ALL_ROWS}"
+
+
+@pytest.mark.parametrize(
+    "task",
+    [
+        "Path('rows').exists() or Path('rows').write_text('header'); append(item)",
+        "os.write(os.open('rows', os.O_WRONLY | os.O_APPEND | os.O_CREAT), b'row')",
+    ],
+    ids=["after a header", "through a descriptor"],
+)
+def test_other_kinds_of_appends_are_cut_only_at_the_end_of_the_file(project: Project, task: str) -> None:
+    project.kill(f"{task}; halt(item)", "client.submit(task, 3).result()")
+    once = (project / "rows").read_text()
+    (project / "rows").write_text(f"{once}other")
+    project.resume(stops=True)
+    project.replace("rows", "other", "")
     project.resume()
+    assert (project / "rows").read_text() == once
+
+
+def test_rows_that_the_script_has_sorted_are_not_appended_again(project: Project) -> None:
+    project.kill("append(4 - item)", f"{IN_TURN}\nPath('rows').write_text(''.join(sorted(open('rows')))); halt(3)")
+    assert "rows has changed since finished tasks wrote to it" in project.resume()
     assert (project / "rows").read_text() == ALL_ROWS
 
 

@@ -29,7 +29,9 @@ class OmittedCalls:
         self._earlier = [Target(job, Location(url)) for url in sorted(urls)]
         for target in self._earlier:
             # Only such runs hide local files. A remote target must wait for the credentials of its call.
-            may_have_hidden = any(run.text is None or not run.has_all_records for run in job.contents.runs.values())
+            may_have_hidden = not job.writer.is_local or any(
+                run.is_of_release_0_2 for run in job.contents.runs.values()
+            )
             is_of_original = any(run.relocation.may_be_of_original(target.url) for run in job.contents.runs.values())
             if may_have_hidden and "://" not in target.url and not is_of_original:
                 target.leftovers.unhide()
@@ -87,7 +89,7 @@ class OmittedCalls:
     def check_finish(self) -> None:
         """Only the end shows that a script which has seen a half-done output does not complete it."""
         unfinished = [target.url for target in self._find_unfinished()]
-        _refuse([url for url in unfinished if url in self._seen or self._job.script.has_looked_for(url)])
+        _refuse([url for url in unfinished if url in self._seen or self._job.script.has_probed(url)])
         if unfinished:
             warn(f"an earlier run has left a write to {enumerate_files(unfinished)} half done: remove or repeat it")
         omitted = {target.url for target in self._current(self._earlier) if target.remaining_calls}

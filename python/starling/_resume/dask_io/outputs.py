@@ -13,6 +13,8 @@ from starling._resume.dask_io.location import Location, submission
 class Files:
     """Files whose names are known in advance. It implements `save_requests.Outputs`, and so do its subclasses."""
 
+    syncs_start = True
+    """Whether the record that a file was begun is synced. Only that tells it from another job's of the same name."""
     are_new = False
     """True if the task must not write over a file of another job, which has appended to the data set meanwhile."""
 
@@ -57,6 +59,8 @@ class ZarrChunks(Files):
 
     A write to part of a chunk is not verifiable, since the chunk's stamp also depends on other writes.
     """
+
+    syncs_start = False
 
     def after(self, state: Any) -> Any:
         return (

@@ -12,7 +12,7 @@ from starling._resume.dask_io.location import Location, Stamp
 from starling._resume.effects.effect import Status
 from starling._resume.journal.executions import Snapshot
 from starling._resume.journal.records import NO_KEY, Kind, encode_json
-from starling._resume.journal.runs import GRACE_SECONDS
+from starling._resume.journal.runs import GRACE_SECONDS, Coverage
 from starling._resume.observing import stamps
 from starling._resume.observing.stamps import FileStamp
 
@@ -64,23 +64,32 @@ class Ownership:
         history = self._job.effects.files.get(file.url)
         return history is not None and Status.PRESENT in history.statuses().values()
 
-    def owns(self, file: Location, stamp: Stamp, is_expected: bool = True, is_observed: bool = True) -> bool:
+    def owns(
+        self, file: Location, stamp: Stamp, is_expected: bool = True, coverage: Coverage | None = Coverage.ALL
+    ) -> bool:
         """Also true for a file that an interrupted task was writing, and that is no newer than its run.
 
         Workers record the start of a write only for a local file that they open in Python, and that record may be
-        lost. Then `is_expected` must say that the run has submitted a write with this name."""
+        lost. Then `is_expected` must say that the run has submitted a write with this name. `coverage` says which
+        records would include that one, if any."""
         if self.has_finished(file, stamp):
             return True
-        runs = self._job.contents.runs
-        candidates = [runs[self._interrupted[file.url]]] if file.url in self._interrupted else []
-        last_recorded = max(self._stamps.get(file.url, {}).values(), default=0)
-        for number, run in runs.items() if is_expected else ():
-            has_records = run.has_all_records and run.text is not None and number not in self._unobserved_runs
-            if number > last_recorded and not (has_records and is_observed and file.fs is None):
-                candidates.append(run)
-        if not candidates or (modified := file.modification_time()) is None:
+        if not (is_expected or file.url in self._interrupted) or (modified := file.modification_time()) is None:
             return False
-        return any(run.was_alive_at(modified) for run in candidates)
+        last_recorded = max(self._stamps.get(file.url, {}).values(), default=0)
+        for number, run in self._job.contents.runs.items():
+            if not run.was_alive_at(modified):
+                continue
+            if self._interrupted.get(file.url) == number:
+                return True
+            if is_expected and number > last_recorded:
+                if coverage is None or file.fs is not None or run.is_of_release_0_2 or number in self._unobserved_runs:
+                    return True
+                # A lost machine takes only its last records with it.
+                is_recent = modified >= run.ended - GRACE_SECONDS
+                if not run.has_records(coverage if is_recent else Coverage.SYNCED):
+                    return True
+        return False
 
     # The client itself writes the metadata and the coordinates of a Zarr store.
 

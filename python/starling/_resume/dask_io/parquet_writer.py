@@ -26,6 +26,7 @@ from starling._resume.dask_io.targets import Mode, Target, WriteCall
 from starling._resume.dask_io.tracker import earlier_manifests, remove_earlier_manifests
 from starling._resume.dask_io.write_rules import parquet_file_name
 from starling._resume.dask_io.writer_context import WriterContext
+from starling._resume.journal.runs import Coverage
 from starling._resume.summary import FINISH_ANYWAY, START_OVER, enumerate_files
 from starling.errors import ResumeError
 
@@ -66,7 +67,9 @@ def _find_leftovers(context: WriterContext, target: Target, is_observed: bool) -
     for name in _named_by(files, target.earlier_calls):
         # Other jobs use the same names in other partitions.
         is_expected = "=" not in name.partition("/")[0] or posixpath.dirname(name) in partitions
-        if ownership.owns(target.location.join(name), files[name], is_expected, is_observed):
+        if ownership.owns(
+            target.location.join(name), files[name], is_expected, Coverage.SYNCED if is_observed else None
+        ):
             own[name] = files[name]
     target.leftovers.reset(own)
 
@@ -96,7 +99,8 @@ def _append(context: WriterContext, target: Target, write: Callable[[], Any], ar
     offset = sum(not any(part.startswith((".", "_")) for part in name.split("/")) for name in base)
     if earlier is not None and earlier.mode is Mode.APPEND:
         details, has_same_base = earlier.details, earlier.details["offset"] == offset
-        if has_same_base if target.is_recreated else earlier.has_source(source):
+        is_repeated = has_same_base if target.is_recreated else earlier.has_source(source)
+        if is_repeated:
             taken = _named_by(base, target.remaining_calls)
             _check_other_writers(context, target, taken, has_same_base or not added)
             if has_same_base or added:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from starling._resume import target_notes
 from starling._resume.dask_io.leftovers import Leftovers
 from starling._resume.dask_io.location import Location, Stamp
+from starling._resume.journal.runs import Coverage
 from starling._resume.summary import warn
 
 if TYPE_CHECKING:
@@ -155,10 +156,10 @@ class Target:
         if new := set(names) - self.earlier_files:
             self._log(files=sorted(new))
 
-    def find_foreign(self, files: Mapping[str, Stamp], is_observed: bool = True) -> set[str]:
+    def find_foreign(self, files: Mapping[str, Stamp], coverage: Coverage | None = Coverage.ALL) -> set[str]:
         """Those that are not as this job has left them, among files whose names it has meant to write."""
         owns = self._job.files.ownership.owns
-        return {name for name in files if not owns(self.location.join(name), files[name], is_observed=is_observed)}
+        return {name for name in files if not owns(self.location.join(name), files[name], coverage=coverage)}
 
     def set_flags(self, *flags: str) -> None:
         if new := set(flags) - self.flags:

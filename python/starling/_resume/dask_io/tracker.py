@@ -102,9 +102,10 @@ class FileTracker:
 
     def claim(self, paths: Iterable[str]) -> None:
         """Takes the outputs of a skipped task of the user, which may have written a region of a Zarr store."""
-        for path in paths if self.targets else ():
-            for target, name in self.targets.containing(path):
-                target.leftovers.claim([name])
+        if self.targets:
+            for path in paths:
+                for target, name in self.targets.containing(path):
+                    target.leftovers.claim([name])
 
     # Reads between two writes to a target.
 
@@ -187,11 +188,12 @@ class FileTracker:
         """They are not removed, since the program may have skipped the calls that wrote them."""
         folders = {dataset_id(folder): (folder, names) for folder, names in self._numbered_files.values()}
         stale: set[str] = set()
-        for write in self._job.contents.known_writes() if folders else ():
-            if write.get("folder") in folders:
-                folder, names = folders[write["folder"]]
-                files = [(folder.join(name), stamp) for name, stamp in write["files"].items() if name not in names]
-                stale.update(file.url for file, stamp in files if file.stamp() == tuple(stamp))
+        if folders:
+            for write in self._job.contents.known_writes():
+                if write.get("folder") in folders:
+                    folder, names = folders[write["folder"]]
+                    files = [(folder.join(name), stamp) for name, stamp in write["files"].items() if name not in names]
+                    stale.update(file.url for file, stamp in files if file.stamp() == tuple(stamp))
         self._job.unused_outputs |= stale
 
     def finish(self) -> None:

@@ -11,6 +11,7 @@ from starling._resume.dask_io.omitted_calls import IS_LAZY
 from starling._resume.dask_io.targets import Target
 from starling._resume.fingerprints.hashing import Facts, Hasher
 from starling._resume.journal.records import digest
+from starling.errors import ResumeError
 
 if TYPE_CHECKING:
     from starling._core.session import Session
@@ -43,6 +44,13 @@ class WriterContext(NamedTuple):
         """For a writer whose calls are recorded."""
         target = self.job.files.targets.open(location)
         self.job.files.omitted_calls.check_call(target)
+        if target.earlier_calls:
+            for run in self.job.contents.runs.values():
+                if run.relocation.is_copy and run.relocation.present_path(target.url) != target.url:
+                    raise ResumeError(
+                        f"this project is a copy, and would continue the original's write to {target.url}: "
+                        "change that path, or resume the original"
+                    )
         target.is_in_call = True
         if target.call_count == 0 and target.earlier_calls and location.fs is not None:
             target.leftovers.unhide()

@@ -276,14 +276,14 @@ def _check_appended_files(context: WriterContext, target: Target, variables: Ite
     changed = []
     for name, stamp in files.items():
         file = target.location.join(name)
-        is_affected = name in target.earlier_files or ownership.has_written(file)
+        is_affected = zarr_layout.is_metadata(name) or name in target.earlier_files or ownership.has_written(file)
         # The append may begin in a chunk that is older than the job.
         if is_affected and not ownership.owns(file, stamp) and (file.modification_time() or 0) > began:
             changed.append(file.url)
     if changed and not context.job.options.resume_anyway:
         raise repeated_effects(changed, OTHER_WRITER)
     partial = {name: stamp for name, stamp in files.items() if name.endswith(".partial")}
-    target.leftovers.take_back(partial.keys() - target.find_foreign(partial, is_observed=False))
+    target.leftovers.take_back(partial.keys() - target.find_foreign(partial, coverage=None))
 
 
 def _command_to_resize(target: Target, shapes: Mapping[str, list[int]]) -> str:

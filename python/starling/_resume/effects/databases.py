@@ -29,8 +29,9 @@ class Databases:
     def __init__(self, contents: Contents) -> None:
         recorded: dict[str, set[str]] = {}
         for execution in contents.executions.values():
-            for path in databases_of(execution) if execution.is_reusable else ():
-                recorded.setdefault(path, set()).add(execution.inputs[stamps.DATABASE + path])
+            if execution.is_reusable:
+                for path in databases_of(execution):
+                    recorded.setdefault(path, set()).add(execution.inputs[stamps.DATABASE + path])
         self._counts: dict[str, _Count] = {}
         self._unchecked = {path: self._count_rows(path) for path in recorded}
         """The rows that each had when the run began."""
@@ -45,20 +46,21 @@ class Databases:
 
     def check_skipping(self, execution: Execution) -> None:
         """Raises `ResumeError` if the rows of a task that is to be skipped may be lost."""
-        for path in self._unchecked.keys() & databases_of(execution) if self._unchecked else ():
-            name, rows = enumerate_files([path]), self._count_rows(path)
-            if not self.had_rows(path) or (rows is not None and rows < (self._unchecked[path] or 0)):
-                raise ResumeError(
-                    f"tasks of an earlier run have written to {name}, which has lost rows since, and they would be "
-                    "skipped: use --start-over (start_over=True), and keep the rows in a resumed run, which "
-                    "client.is_resuming tells"
-                )
-            del self._unchecked[path]
-            if path in self._changed:
-                announce(
-                    f"{name} has changed since the last recorded task wrote to it, and finished tasks are skipped: "
-                    "if rows of theirs were deleted, use --start-over (start_over=True)"
-                )
+        if self._unchecked:
+            for path in self._unchecked.keys() & databases_of(execution):
+                name, rows = enumerate_files([path]), self._count_rows(path)
+                if not self.had_rows(path) or (rows is not None and rows < (self._unchecked[path] or 0)):
+                    raise ResumeError(
+                        f"tasks of an earlier run have written to {name}, which has lost rows since, and they would be "
+                        "skipped: use --start-over (start_over=True), and keep the rows in a resumed run, which "
+                        "client.is_resuming tells"
+                    )
+                del self._unchecked[path]
+                if path in self._changed:
+                    announce(
+                        f"{name} has changed since the last recorded task wrote to it, and finished tasks are skipped: "
+                        "if rows of theirs were deleted, use --start-over (start_over=True)"
+                    )
 
     def _count_rows(self, path: str) -> int | None:
         stamp = stamps.status(path), stamps.status(f"{path}-wal")

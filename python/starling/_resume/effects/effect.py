@@ -32,6 +32,8 @@ class Effect:
     """The appended bytes, by their number."""
     snapshot: Snapshot | None = None
     is_taken_back: bool = False
+    own_write: Effect | None = None
+    """For an append: the write by which the same task has begun the file."""
     is_truncated: bool = False
     """True if a later run has appended where these bytes were."""
 
@@ -48,7 +50,17 @@ class Effect:
             return None
         if self.execution.has_ended:
             return self.execution.outputs.get(self.path, self.before)
-        return self.snapshot.stamp or None if self.snapshot else None
+        return self.snapshot.stamp if self.snapshot is not None and self.snapshot.stamp else None
+
+    @property
+    def at_close(self) -> str | None:
+        """The stamp when the task closed the file. Others may have written between then and the task's end."""
+        return self.snapshot.stamp if self.snapshot is not None and self.snapshot.is_final else None
+
+    @property
+    def is_rewritten_by_task(self) -> bool:
+        """True for an append that cannot be doubled, since its task begins by truncating the file."""
+        return self.own_write is not None and not self.own_write.obstructs_repetition
 
     @property
     def is_append(self) -> bool:
@@ -70,6 +82,9 @@ class Effect:
     @property
     def is_void(self) -> bool:
         """True if the task has left the path as it has found it."""
+        if self.own_write is not None and self.snapshot is not None:
+            # The task has written the file once more, so the stamps of that write cover this append.
+            return True
         if self.is_append:
             return self.execution.has_ended and self.before != MISSING and not self.has_bytes
         return self.execution.has_ended and self.after == self.before
@@ -92,6 +107,9 @@ class Effect:
 
     @property
     def consumes_input(self) -> bool:
+        # A subprocess may have read a removed file.
+        if self.after == MISSING and not (self.can_restore or self.is_move):
+            return True
         return self.change.operation is Operation.REWRITE and self.before != MISSING
 
     @property

@@ -58,10 +58,11 @@ class FileHistory:
     def _shift_spans(self, cuts: Sequence[Sequence[int]]) -> None:
         starts = [start for start, _ in cuts]
         totals = list(itertools.accumulate(end - start for start, end in cuts))
-        for effect in self._effects if cuts else ():
-            for number, span in effect.spans.items():
-                if (last := bisect.bisect_left(starts, span.offset) - 1) >= 0:
-                    effect.spans[number] = span._replace(offset=max(span.offset, cuts[last][1]) - totals[last])
+        if cuts:
+            for effect in self._effects:
+                for number, span in effect.spans.items():
+                    if (last := bisect.bisect_left(starts, span.offset) - 1) >= 0:
+                        effect.spans[number] = span._replace(offset=max(span.offset, cuts[last][1]) - totals[last])
 
     def invalidate(self) -> None:
         self._judged_stamp = None
@@ -130,7 +131,7 @@ class FileHistory:
             effect = effects[index]
             if stamp == effect.before:
                 return _first_that_began_with(effects, index)
-            if effect.after is not None and have_same_version(effect.after, stamp):
+            if any(own is not None and have_same_version(own, stamp) for own in (effect.after, effect.at_close)):
                 return index + 1
         for index in reversed(range(len(effects))):
             if stamps.are_equal(effects[index].before, stamp):
@@ -144,7 +145,7 @@ class FileHistory:
         """True if an interrupted task can have left this stamp, going by its time."""
         if effect.execution.has_ended or effect.is_append or effect.is_move:
             return False
-        if effect.snapshot is not None and effect.snapshot.is_final:
+        if effect.at_close is not None:
             return False
         if stamp == FOLDER:
             return effect.before == MISSING

@@ -22,6 +22,7 @@ from starling._resume.journal.relocation import Relocation
 from starling._resume.journal.runs import RunInfo
 from starling._resume.observing import stamps
 from starling._resume.observing.stamps import FOLDER, MISSING
+from starling._resume.summary import enumerate_files, warn
 
 if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
@@ -47,6 +48,7 @@ class JobEffects:
         self._moved_folders: dict[str, Effect] = {}
         self._by_lineage: dict[bytes, list[Execution]] = collections.defaultdict(list)
         self._readers: dict[tuple[str, str], list[Execution]] = collections.defaultdict(list)
+        self._accepted: set[str] = set()
         self._confirmed_altered: set[str] = set()
         self._replay(contents.file_records, contents.take_backs)
         for execution in contents.executions.values():
@@ -88,7 +90,10 @@ class JobEffects:
             self._by_folder[os.path.dirname(path)].append(self.files[path])
         known = self._by_execution.setdefault(execution, {})
         if (effect := known.get((path, change.operation))) is None:
+            writes = [each for each in self.on_path(execution, path) if not each.is_move]
             effect = known[path, change.operation] = Effect(execution, change, path)
+            if effect.is_append and writes:
+                effect.own_write = writes[0]
             self.files[path].add(effect)
         return effect
 
@@ -148,8 +153,9 @@ class JobEffects:
     def earlier_executions(self, lineages: Iterable[bytes]) -> set[Execution]:
         """Those of these tasks that this run has neither claimed nor repeated."""
         found: set[Execution] = set()
-        for lineage in lineages if self._by_lineage else ():
-            found.update(self._by_lineage.get(lineage, ()))
+        if self._by_lineage:
+            for lineage in lineages:
+                found.update(self._by_lineage.get(lineage, ()))
         return {execution for execution in found if execution not in self.claimed and execution not in self.repeated}
 
     def attempts_of(self, execution: Execution) -> list[Execution]:
@@ -180,6 +186,8 @@ class JobEffects:
         status = history.status_of(effect)
         if status in (Status.GONE, Status.ALTERED) and (effect.is_cumulative or history.is_shared):
             status = self._judge_with_this_run(effect, status)
+        if status is Status.ALTERED and effect.is_rewritten_by_task:
+            return Status.GONE
         if status is Status.ALTERED and self._may_be_region(effect) and script.may_have_recreated(effect.path):
             self.forget(effect.path, [each for each in history.effects if each.execution.run < self._job.run])
             return Status.GONE
@@ -189,7 +197,7 @@ class JobEffects:
 
     def _may_be_region(self, effect: Effect) -> bool:
         """True for one of several updates of a binary file, as of an array that the script has allocated."""
-        is_text = effect.snapshot is not None and effect.snapshot.is_final
+        is_text = effect.at_close is not None
         is_large = stamps.size_in(effect.before) > stamps.SMALL_BYTES_MAX
         return effect.is_in_place and not is_text and (is_large or self.files[effect.path].is_shared)
 
@@ -224,7 +232,13 @@ class JobEffects:
 
     def accepts_altered(self, path: str) -> bool:
         """True if the effects of finished tasks count as present in a file that no task has left so."""
-        return self._job.options.resume_anyway or self._job.script.has_edited(path)
+        if path not in self._accepted and (self._job.options.resume_anyway or self._job.script.has_edited(path)):
+            self._accepted.add(path)
+            warn(
+                f"{enumerate_files([path])} has changed since finished tasks wrote to it, and they are skipped: "
+                "if it has lost their part, remove it and run the program again"
+            )
+        return path in self._accepted
 
     def _is_version_needed(self, effect: Effect) -> bool:
         """For a scratch file or a checkpoint: whether this run may read the version that a later task has replaced."""
@@ -280,7 +294,7 @@ class JobEffects:
     def _is_checked_as_output(self, kind: str, path: str, reader: Execution) -> bool:
         effects = [effect for effect in self.on_path(reader, path) if not effect.is_void]
         if kind == stamps.PREFIX:
-            return any(effect.has_bytes for effect in effects) and self.runs[reader.run].text is not None
+            return any(effect.has_bytes for effect in effects) and not self.runs[reader.run].is_of_release_0_2
         return bool(effects)
 
     def _earlier_stamps(self, history: FileHistory) -> Iterator[str]:

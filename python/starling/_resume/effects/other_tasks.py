@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import collections
 import dataclasses
+import functools
 import itertools
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
@@ -82,7 +83,7 @@ class OtherTasks:
 
     def _cumulative_effects(self, executions: Collection[Execution]) -> list[Effect]:
         effects = itertools.chain.from_iterable(map(self._effects.of, executions))
-        cumulative = (effect for effect in effects if effect.is_cumulative)
+        cumulative = (effect for effect in effects if effect.is_cumulative and not effect.is_rewritten_by_task)
         return [effect for effect in cumulative if self._effects.status_of(effect) in (Status.PRESENT, Status.ALTERED)]
 
     def _find_guarded(self, group: _Group) -> dict[str, list[Execution]]:
@@ -96,9 +97,10 @@ class OtherTasks:
         for effect in self._cumulative_effects(group.executions):
             if has_other_code or not effect.is_append:
                 guarded[effect.path].append(effect.execution)
-        for execution in group.executions if has_other_code and group.function != LIBRARY_FUNCTION else ():
-            for path in filter(job.policy.databases.had_rows, databases_of(execution)):
-                guarded[path].append(execution)
+        if has_other_code and group.function != LIBRARY_FUNCTION:
+            for execution in group.executions:
+                for path in filter(job.policy.databases.had_rows, databases_of(execution)):
+                    guarded[path].append(execution)
         return guarded
 
     def guards(self) -> bytes:
@@ -107,45 +109,42 @@ class OtherTasks:
             self._guards = self._find_guards()
         if self._encoded_guards is None:
             guards = itertools.chain.from_iterable(each.values() for each in self._guards.values())
-            self._encoded_guards = b"".join(itertools.islice(dict.fromkeys(guards), _GUARDS_MAX))
+            distinct = dict.fromkeys([*guards, *self._guards_of_original])
+            self._encoded_guards = b"".join(itertools.islice(distinct, _GUARDS_MAX))
         return self._encoded_guards
+
+    @functools.cached_property
+    def _guards_of_original(self) -> list[bytes]:
+        """The tasks of a copied project may name the original's files by their absolute paths."""
+        paths = set()
+        for execution in self._job.contents.executions.values():
+            relocation = self._effects.runs[execution.run].relocation
+            if relocation.is_copy:
+                for effect in self._effects.of(execution):
+                    if effect.is_cumulative and (original := relocation.earlier_path(effect.path)) != effect.path:
+                        paths.add(original)
+        return [] if self._job.has_accepted_version else [stamps.guard_of(path, stamps.status(path)) for path in paths]
 
     def _find_guards(self) -> dict[Execution, dict[str, bytes]]:
         guarded = {}
         for group in self._groups.values():
             guarded.update({path: executions[0] for path, executions in self._find_guarded(group).items()})
         # A second change of a large input could not be repaired, so even an unedited job must not risk it.
-        for path, history in self._effects.files.items() if not self._job.has_accepted_version else ():
-            for effect in history.effects if not history.is_shared else ():
-                execution = effect.execution
-                is_lost_input = effect.is_cumulative and not effect.is_append and not effect.can_restore
-                is_open = execution.run < self._job.run and not self._effects.is_asked_for(execution)
-                if is_lost_input and is_open and self._effects.status_of(effect) is Status.PRESENT:
-                    guarded[path] = execution
+        if not self._job.has_accepted_version:
+            for path, history in self._effects.files.items():
+                if not history.is_shared:
+                    for effect in history.effects:
+                        execution = effect.execution
+                        is_lost_input = effect.is_cumulative and not effect.is_append and not effect.can_restore
+                        is_open = execution.run < self._job.run and not self._effects.is_asked_for(execution)
+                        if is_lost_input and is_open and self._effects.status_of(effect) is Status.PRESENT:
+                            guarded[path] = execution
         guards: dict[Execution, dict[str, bytes]] = collections.defaultdict(dict)
         for path, execution in guarded.items():
             guards[execution][path] = stamps.guard_of(path, stamps.status(path))
         return guards
 
     # The end of the job.
-
-    def find_doubled_appends(self) -> list[Effect]:
-        """An unedited job has other tasks in each run if it passes them the time. It has repeated those of a function
-        if it has appended all their bytes again. Rows that equal each other prove nothing."""
-        by_file: dict[tuple[str, str], list[Effect]] = collections.defaultdict(list)
-        for (function, version), group in self._groups.items():
-            if version == self._job.program.version and not self._job.script.may_skip_finished_tasks():
-                for effect in self._cumulative_effects(group.executions):
-                    by_file[effect.path, function].append(effect)
-        if by_file:
-            self._effects.refresh()
-        doubled = []
-        for (path, function), effects in by_file.items():
-            new = [effect for effect in self._effects.files[path].effects if effect.execution.run == self._job.run]
-            rows = [_bytes_of(effect) for effect in new if effect.execution.function == function]
-            if len(set(rows)) == len(rows) > 1 and set(map(_bytes_of, effects)) <= set(rows) - {b""}:
-                doubled += effects
-        return doubled
 
     def find_outputs(self) -> set[str]:
         """The files with something that only such tasks have written."""
@@ -165,7 +164,3 @@ class OtherTasks:
                 if is_left and not effect.is_taken_back:
                     paths.add(effect.path)
         return paths
-
-
-def _bytes_of(effect: Effect) -> bytes:
-    return b"".join(span.head + span.tail for span in effect.spans.values())

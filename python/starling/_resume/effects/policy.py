@@ -81,19 +81,35 @@ class EffectPolicy:
             cumulative = [effect for effect in history.effects if effect.is_cumulative]
             if any(self._effects.status_of(effect) is Status.ALTERED for effect in cumulative):
                 plan.obstacles[path] = OTHER_WRITER
+        if not job.script.may_skip_finished_tasks():
+            obstacles = TakeBackPlan(job).add(self._find_outdated()).obstacles
+            # The script may yet create the inputs again, so this must not stop a job that nobody has disturbed.
+            plan.obstacles.update((path, reason) for path, reason in obstacles.items() if reason == OTHER_WRITER)
         for path in list(plan.obstacles):
             # What looks like another writer may be the script, which may also create the file again later.
-            is_of_script = job.script.writes_between_tasks(path) or job.script.has_edited(path)
+            is_of_script = job.script.replaces_between_tasks(path) or job.script.has_edited(path)
             if is_of_script or not self._expects_tasks_of(path):
                 del plan.obstacles[path]
         return plan
 
+    def _find_outdated(self) -> list[Execution]:
+        """The finished tasks that have appended or updated, and of which a file has changed."""
+        effects, outdated = self._effects, []
+        for execution in self._job.contents.executions.values():
+            own = [effect for effect in effects.of(execution) if not effect.is_taken_back]
+            if execution.is_finished and any(effect.is_cumulative for effect in own):
+                inputs = [key for key in execution.inputs if key.startswith(stamps.CONTENTS)]
+                has_inputs = all(effects.holds(key, execution.inputs[key], execution) for key in inputs)
+                if not has_inputs or any(effects.status_of(effect) is Status.GONE for effect in own):
+                    outdated.append(execution)
+        return outdated
+
     def _expects_tasks_of(self, path: str) -> bool:
-        """False if the program has only got other arguments. If it submits such a task anyway, it stops there."""
+        """False after an edit, or with other arguments. If it submits such a task anyway, it stops there."""
         program = self._job.program
         effects = self._effects.files[path].effects if path in self._effects.files else []
         runs = (self._effects.runs[effect.execution.run] for effect in effects)
-        return any(run.version == program.version or run.text != program.text for run in runs)
+        return any(run.version == program.version for run in runs)
 
     def check_files(self, functions: Collection[str] = ()) -> None:
         """Called before anything is submitted or written. Raises `ResumeError` if a task would repeat an effect."""
@@ -110,8 +126,9 @@ class EffectPolicy:
         executions = effects.earlier_executions(lineages)
         self.other_tasks.recognize(executions | effects.planned)
         self.check_files(functions)
-        for execution in effects.planned - executions if not self._job.options.resume_anyway else ():
-            self.databases.check_skipping(execution)
+        if not self._job.options.resume_anyway:
+            for execution in effects.planned - executions:
+                self.databases.check_skipping(execution)
         self._has_checked_files = True
         if self._unfinished:
             TakeBackPlan(self._job).add(executions).check()
@@ -131,10 +148,11 @@ class EffectPolicy:
     def _await_other_writers(self, session: Session, executions: Collection[Execution]) -> None:
         """No task may write to a file while it is cut or restored."""
         shared: set[str] = set()
-        for execution in executions if self._job.has_started_tasks else ():
-            for effect in self._effects.of(execution):
-                if effect.is_cumulative and self._effects.status_of(effect) is Status.PRESENT:
-                    shared.add(effect.path)
+        if self._job.has_started_tasks:
+            for execution in executions:
+                for effect in self._effects.of(execution):
+                    if effect.is_cumulative and self._effects.status_of(effect) is Status.PRESENT:
+                        shared.add(effect.path)
         if shared:
             self._effects.refresh()
         shared = {path for path in shared if self._effects.files[path].is_shared} - self._repeated_paths
@@ -165,7 +183,6 @@ class EffectPolicy:
 
     def finish(self) -> None:
         """Lists what no task of this run has asked for."""
-        TakeBackPlan(self._job).add_effects(self.other_tasks.find_doubled_appends()).carry_out()
         self._job.unused_outputs |= self.other_tasks.find_outputs()
         if missing := {effect.path for effect in self._taken_back if self._is_missing(effect)}:
             warn(

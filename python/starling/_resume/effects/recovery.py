@@ -57,7 +57,7 @@ def put_back_files(folder: Folder, contents: Contents, copies: Copies) -> None:
 def _put_back_undone(folder: Folder, contents: Contents, copies: Copies) -> list[str]:
     by_path: dict[str, list[FileRecord]] = collections.defaultdict(list)
     for record in contents.file_records:
-        if contents.runs[record.run].text is None:
+        if contents.runs[record.run].is_of_release_0_2:
             by_path[record.entry.path].append(record)
     restored = []
     for path, records in by_path.items():
@@ -96,7 +96,7 @@ def _undone_places(folder: Folder, path: str, relocations: Sequence[Relocation])
 def put_back_rows(job: JournalRun) -> None:
     """For those that a run of Starling 0.2 has cut, and not appended again before it was killed."""
     last = job.contents.runs.get(job.run - 1)
-    if last is None or last.text is not None:
+    if last is None or not last.is_of_release_0_2:
         return
     latest: set[Execution] = set()
     for history in job.contents.histories.values():

@@ -16,6 +16,7 @@ from starling._resume.effects.history import FileHistory, have_same_version
 from starling._resume.effects.job_effects import databases_of
 from starling._resume.journal.executions import LIBRARY_FUNCTION, Execution
 from starling._resume.journal.relocation import is_within
+from starling._resume.journal.runs import GRACE_SECONDS
 from starling._resume.observing import stamps
 from starling._resume.observing.stamps import FOLDER, MISSING
 from starling._resume.summary import announce, enumerate_files, overwritten_inputs, repeated_effects
@@ -56,15 +57,15 @@ class TakeBackPlan:
             effects = [effect for effect in self._effects.of(execution) if not effect.is_taken_back]
             sources = self._add_moves(effects)
             for effect in effects:
-                if not effect.is_move:
+                if not (effect.is_move or effect.is_rewritten_by_task):
                     is_moved = any(is_within(effect.path, source) for source in sources)
                     (self._after_moves if is_moved else chosen).append(effect)
             if execution.function != LIBRARY_FUNCTION:
                 for path in filter(self._job.policy.databases.had_rows, databases_of(execution)):
                     self._add_doubt(path, execution)
-        return self.add_effects(chosen)
+        return self._add_effects(chosen)
 
-    def add_effects(self, effects: Collection[Effect]) -> TakeBackPlan:
+    def _add_effects(self, effects: Collection[Effect]) -> TakeBackPlan:
         by_path: dict[str, set[Effect]] = collections.defaultdict(set)
         for effect in effects:
             by_path[effect.path].add(effect)
@@ -83,6 +84,8 @@ class TakeBackPlan:
             if os.path.lexists(source):
                 continue
             is_untouched = stamps.are_equal(stamps.of_output(arrival.path), arrival.change.before)
+            if arrival.change.before == FOLDER and self._is_after_run(arrival, _latest_change_below(arrival.path)):
+                is_untouched = False
             if self._may_be_of_original(arrival):
                 self.obstacles[source] = _OF_ORIGINAL
             elif is_untouched or arrival.path in sources:
@@ -96,6 +99,9 @@ class TakeBackPlan:
     def _add_file(self, history: FileHistory, chosen: set[Effect]) -> None:
         statuses = {effect: self._effects.status_of(effect) for effect in chosen}
         if Status.ALTERED in statuses.values():
+            if self._job.script.has_edited(history.path):
+                self._add_doubt(history.path, next(iter(chosen)).execution)
+                return
             self.obstacles[history.path] = OTHER_WRITER
             return
         known = history.statuses()
@@ -103,6 +109,9 @@ class TakeBackPlan:
         index = next((index for index, effect in enumerate(present) if effect in chosen), len(present))
         if not all(effect.is_append for effect in present[index:]):
             self._add_write(history, present, index)
+        elif writers := [effect for effect in chosen if not effect.obstructs_repetition]:
+            later = [each for each in history.effects if each.change.time > writers[0].change.time]
+            self._forget_dependents(writers[0], later)
         elif any(effect.is_append for effect in chosen):
             self._add_cut(history.locate_appends(), chosen)
         self._steps.append(_Step(history.path, [effect for effect in chosen if statuses[effect] is Status.GONE]))
@@ -119,18 +128,20 @@ class TakeBackPlan:
             self._forget_lost_appends(appended)
         if others and _may_have_header(appended, effects, others):
             if any(self._effects.is_settled(effect.execution) for effect in others):
-                return self._add_doubt(path, effects[0].execution)
+                self._add_doubt(path, effects[0].execution)
+                return
             effects, others = list(appended.ranges), []
         cuts = appended.ranges_of(effects)
         unrecorded = [effect.execution for effect in effects if _may_have_unrecorded_bytes(appended, effect)]
         if unrecorded and self._effects.runs[unrecorded[0].run].was_alive_at(stamps.mtime_ns_in(appended.stamp) / 1e9):
             # The time will not tell this again, once other tasks have appended.
             self._steps.append(_Step(path, [effect for effect in effects if not effect.execution.has_ended]))
-            return self._add_doubt(path, unrecorded[0])
+            self._add_doubt(path, unrecorded[0])
+            return
         if unrecorded or (cuts and appended.has_gap_after(cuts[0].start)):
-            script = self._job.script
-            if script.writes_between_tasks(path) or (script.has_edited(path) and effects[0].execution.is_finished):
-                return self._add_doubt(path, effects[0].execution)
+            if self._job.script.may_have_appended(path, effects[0].execution.is_finished):
+                self._add_doubt(path, effects[0].execution)
+                return
             self.obstacles[path] = OTHER_WRITER
         elif _are_entangled(appended, effects, others):
             self._add_doubt(path, effects[0].execution)
@@ -154,15 +165,24 @@ class TakeBackPlan:
         """Takes back `present[index]`, and with it all later effects on the file."""
         effect, later = present[index], present[index + 1 :]
         if effect.is_cumulative or effect.consumes_input:
-            return self._add_update(history, present, index)
+            self._add_update(history, present, index)
+            return
         if self._must_vanish(effect, history.stamp()) and effect.can_restore:
             is_replaced = any(not other.is_cumulative and other.execution.is_finished for other in later)
             if not is_replaced and self._find_obstacle(history, present[index:]) is None:
-                return self._add_restore(history, present[index:])
-        # The task writes the file anew, so whatever has built on it must follow again.
+                self._add_restore(history, present[index:])
+                return
+            # The file stays, and so the task will only append to it.
+            if not is_replaced and (appends := {other for other in later if other.own_write is effect}):
+                self._add_cut(history.locate_appends(), appends)
+                return
+        self._forget_dependents(effect, later)
+
+    def _forget_dependents(self, effect: Effect, later: Sequence[Effect]) -> None:
+        """The task writes the file anew, so whatever has built on it must follow again."""
         if any(other.is_cumulative or other.after == MISSING for other in later):
             unsettled = [other for other in later if not self._effects.is_settled(other.execution)]
-            self._steps.append(_Step(history.path, [effect, *unsettled]))
+            self._steps.append(_Step(effect.path, [effect, *unsettled]))
 
     def _must_vanish(self, effect: Effect, stamp: str) -> bool:
         execution = effect.execution
@@ -199,10 +219,21 @@ class TakeBackPlan:
         """Why the file cannot go back to its state before these effects, which are its last."""
         if any(self._effects.is_settled(effect.execution) for effect in effects):
             return _RELIED_ON
-        own = {stamps.project(stamps.STATUS, effect.after or effect.before) for effect in effects}
+        own = {stamps.project(stamps.STATUS, effect.at_close or effect.after or effect.before) for effect in effects}
+        if not effects[-1].is_append:
+            for effect in effects:
+                if effect.is_cumulative and effect.after and stamps.project(stamps.STATUS, effect.after) not in own:
+                    return OTHER_WRITER
         own.add(stamps.project(stamps.STATUS, effects[0].before))
         own.update(stamps.project(stamps.STATUS, effect.snapshot.stamp) for effect in effects if effect.snapshot)
+        size = max(0, stamps.size_in(effects[0].before))
         for earlier, later in itertools.pairwise(effects):
+            if earlier.is_append:
+                size += sum(span.length for span in earlier.spans.values())
+                if not later.is_append and stamps.size_in(later.before) != size:
+                    return OTHER_WRITER
+            else:
+                size = max(0, stamps.size_in(later.before))
             if earlier.after is None or stamps.are_equal(earlier.after, later.before):
                 continue
             if stamps.project(stamps.STATUS, later.before) not in own:
@@ -214,6 +245,11 @@ class TakeBackPlan:
         return None
 
     def _add_restore(self, history: FileHistory, effects: Sequence[Effect]) -> None:
+        if history.stamp() == FOLDER and not self._effects.runs[effects[0].execution.run].relocation.has_moved:
+            status = os.stat(history.path)
+            # The user has changed its mode or owner, which the task would not restore.
+            if status.st_ctime > status.st_mtime and self._is_after_run(effects[0], status.st_ctime):
+                return
         restore = functools.partial(actions.restore, effects[0], history.stamp(), self._job.copies)
         is_set_aside = history.place != history.path
         self._add_step(_Step(history.path, effects, None if is_set_aside else restore))
@@ -223,6 +259,9 @@ class TakeBackPlan:
             self._steps.append(step)
         elif any(effect.is_cumulative for effect in step.effects):
             self.obstacles[step.path] = _OF_ORIGINAL
+
+    def _is_after_run(self, effect: Effect, time: float) -> bool:
+        return time > self._effects.runs[effect.execution.run].ended + GRACE_SECONDS
 
     def _may_be_of_original(self, effect: Effect) -> bool:
         relocation = self._effects.runs[effect.execution.run].relocation
@@ -250,7 +289,7 @@ class TakeBackPlan:
         try:
             for arrival in sorted(self._moves, key=lambda move: -move.change.time):
                 gone += self._move_back(arrival)
-            self.add_effects(self._after_moves)
+            self._add_effects(self._after_moves)
             for step in self._steps:
                 if step.action is not None:
                     step.action()
@@ -274,6 +313,14 @@ class TakeBackPlan:
         announce(f"moved {enumerate_files([arrival.path])} back to {enumerate_files([source])}, to repeat its task")
         self._effects.forget(arrival.path, [arrival])
         return [arrival]
+
+
+def _latest_change_below(folder: str) -> float:
+    latest = 0.0
+    for parent, _, names in os.walk(folder):
+        for name in (os.curdir, *names):
+            latest = max(latest, os.lstat(os.path.join(parent, name)).st_mtime)
+    return latest
 
 
 def _may_have_header(appended: AppendedBytes, effects: Sequence[Effect], others: Sequence[Effect]) -> bool:
@@ -307,8 +354,9 @@ def _are_entangled(appended: AppendedBytes, effects: Sequence[Effect], others: S
     if _count_bytes(both) < _count_bytes(cuts) + _count_bytes(kept):
         return True
     for effect in effects:
-        if any(span.is_measured and span.length for span in effect.spans.values()):
-            return len(both) > 1
+        for span in effect.spans.values():
+            if span.length and (span.is_by_size or (span.is_measured and len(both) > 1)):
+                return True
     return False
 
 

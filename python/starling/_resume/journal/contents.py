@@ -13,7 +13,7 @@ from starling._resume.journal.executions import Change, Execution, Snapshot, Spa
 from starling._resume.journal.folder import IS_FOLDER, Folder
 from starling._resume.journal.records import Kind, SavedValue
 from starling._resume.journal.relocation import Relocation
-from starling._resume.journal.runs import RunInfo
+from starling._resume.journal.runs import Coverage, RunInfo
 from starling.errors import ResumeError
 
 _REMOVAL_ATTEMPTS: Final = 3
@@ -105,7 +105,7 @@ def read_job(folder: Folder, script: str | None = None) -> Contents:
             for kind, key, body in intact:
                 reader.add(run, name, kind, key, body)
             if is_damaged and run in contents.runs:
-                contents.runs[run].may_lack_records = True
+                contents.runs[run].coverage = Coverage.SOME
     return contents
 
 

@@ -68,16 +68,16 @@ class Span(NamedTuple):
     is_measured: bool = False
     """True if the bytes were taken from the file afterwards, and so may include those of a concurrent writer."""
     may_grow: bool = False
+    is_by_size: bool = False
+    """True if the descriptor was unknown, so that these are just the bytes by which the file has grown."""
 
     def encode(self) -> bytes:
         return encode_json([field.hex() if isinstance(field, bytes) else field for field in self])
 
     @classmethod
     def decode(cls, fields: Sequence[Any]) -> Span:
-        path, number, before, offset, length, time, head, tail, is_measured, may_grow = fields
-        return cls(
-            path, number, before, offset, length, time, bytes.fromhex(head), bytes.fromhex(tail), is_measured, may_grow
-        )
+        path, number, before, offset, length, time, head, tail, *flags = fields
+        return cls(path, number, before, offset, length, time, bytes.fromhex(head), bytes.fromhex(tail), *flags)
 
 
 class Snapshot(NamedTuple):

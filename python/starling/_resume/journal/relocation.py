@@ -22,7 +22,7 @@ class Relocation:
             old, new = os.path.dirname(manifest["script"]), os.path.dirname(script)
         self.has_moved = old != new and "/" not in (old, new)
         self._folders = _pair_folders(old, new) if self.has_moved else {}
-        self._is_copy = self.has_moved and has_other_journal and os.path.isdir(old) and not os.path.samefile(old, new)
+        self.is_copy = self.has_moved and has_other_journal and os.path.isdir(old) and not os.path.samefile(old, new)
         self._in_json = {json.dumps(before)[1:-1]: json.dumps(now)[1:-1] for before, now in self._folders.items()}
         # A path is a whole string, or follows the kind of an input.
         self._pattern = re.compile(f'(?<=[":])({"|".join(map(re.escape, self._in_json))})(?=[/"])')
@@ -48,7 +48,7 @@ class Relocation:
 
     def may_be_of_original(self, path: str) -> bool:
         """True if this project is a copy, and the path lies outside of it, or is linked to a file that may."""
-        if not self._is_copy:
+        if not self.is_copy:
             return False
         if os.path.isfile(path) and os.lstat(path).st_nlink > 1:
             return True

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import enum
 from typing import Final
 
 from starling._resume.journal.relocation import Relocation
@@ -10,6 +11,16 @@ from starling._resume.journal.relocation import Relocation
 GRACE_SECONDS: Final = 10.0
 """A task may have written for so long after the last heartbeat of its run."""
 CLOCK_SKEW_SECONDS: Final = 60.0
+
+
+class Coverage(enum.IntEnum):
+    """Which records of a run the journal is known to have."""
+
+    SOME = 0
+    """Its saving has stopped, a file is damaged, or the journal is in an object store."""
+    SYNCED = 1
+    """Its machine may have been lost."""
+    ALL = 2
 
 
 @dataclasses.dataclass
@@ -23,17 +34,20 @@ class RunInfo:
     ended: float
     """The last time at which it is known to have been alive."""
     has_recorded_end: bool = False
-    may_lack_records: bool = False
-    """True if its machine may have been lost, its saving has stopped, or one of its files is damaged."""
+    coverage: Coverage = Coverage.ALL
 
     @property
-    def has_all_records(self) -> bool:
-        return self.has_recorded_end and not self.may_lack_records
+    def is_of_release_0_2(self) -> bool:
+        """Or of an earlier one."""
+        return self.text is None
 
-    def add_end(self, time: float, has_all_records: bool) -> None:
+    def has_records(self, coverage: Coverage) -> bool:
+        return self.has_recorded_end and self.coverage >= coverage
+
+    def add_end(self, time: float, coverage: int) -> None:
         self.ended = max(self.ended, time)
         self.has_recorded_end = True
-        self.may_lack_records |= not has_all_records
+        self.coverage = min(self.coverage, Coverage(coverage))
 
     def was_alive_at(self, time: float) -> bool:
         return self.started - CLOCK_SKEW_SECONDS <= time <= self.ended + GRACE_SECONDS

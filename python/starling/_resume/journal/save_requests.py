@@ -40,6 +40,7 @@ class Outputs(Protocol):
     """What a task of a known writer writes. The object is pickled with the task's save request."""
 
     are_new: bool
+    syncs_start: bool
 
     @property
     def name(self) -> str:

@@ -68,7 +68,7 @@ class Writer:
     def __init__(self, destination: Destination, on_failure: Callable[[str], None]) -> None:
         self._destination, self._on_failure = destination, on_failure
         self._folder = open_folder(destination.location)
-        self._is_local = isinstance(self._folder, LocalFolder)
+        self.is_local = isinstance(self._folder, LocalFolder)
         self._lock, self._syncing = threading.RLock(), threading.RLock()
         self._segment: _Segment | None = None
         self._unsent: list[_Segment] = []
@@ -121,7 +121,7 @@ class Writer:
         """On a file system, makes the records survive the end of this process. It does not wait for the disk."""
         with self._lock:
             self._close_receipts()
-            if self._is_local and (segment := self._segment) is not None and segment.index and not self.has_stopped:
+            if self.is_local and (segment := self._segment) is not None and segment.index and not self.has_stopped:
                 try:
                     self._write(segment, segment.index_name, [bytes(segment.index)], segment.index_bytes)
                 except OSError as error:
@@ -138,10 +138,10 @@ class Writer:
                 if self.has_stopped or not needs_sync:
                     return not self.has_stopped
                 descriptors = list(segment.descriptors.values()) if segment else []
-                if self._is_local and segment is not None and segment.index:
+                if self.is_local and segment is not None and segment.index:
                     self._needs_sync = True
                     return False
-                if not self._is_local and segment is not None:
+                if not self.is_local and segment is not None:
                     # An object cannot grow.
                     self._segment = None
                     self._unsent.append(segment)
@@ -173,7 +173,7 @@ class Writer:
         return self._segment
 
     def _add_data(self, segment: _Segment, pieces: Sequence[Buffer], size: int) -> None:
-        if not self._is_local:
+        if not self.is_local:
             return segment.data.append(b"".join(pieces))
         disk = os.statvfs(self._folder.location)
         reserve = min(_RESERVE_BYTES_MAX, disk.f_blocks * disk.f_frsize // _RESERVE_DIVISOR)
@@ -206,7 +206,7 @@ class Writer:
             del self._unsent[0]
 
     def _handle_error(self, error: OSError) -> None:
-        if self._is_local and error.errno in _PERMANENT_ERRORS:
+        if self.is_local and error.errno in _PERMANENT_ERRORS:
             return self._fail(error)
         with self._lock:
             self._needs_sync = True

@@ -49,6 +49,8 @@ class Accesses:
         """The files with effects that this task might repeat. Adding to one raises `ResumeError` in the task."""
         self.check_dataset_file: Callable[[str], None] | None = None
         """Called before a known writer opens a file."""
+        self.sync_records: Callable[[], object] | None = None
+        """Called after that, if the record must survive the loss of this machine."""
         self._inputs: dict[str, str] = {}
         self._kept: set[str] = set()
         # The stamp of each written path before the task's first change.
@@ -56,6 +58,7 @@ class Accesses:
         self._temporary: set[str] = set()
         self._moved: list[str] = []
         self._written_whole: set[str] = set()
+        self._reopened: set[str] = set()
         self._open_for_update: set[str] = set()
         self._snapshots: dict[str, Snapshot] = {}
         self._dataset_files: set[str] = set()
@@ -93,6 +96,12 @@ class Accesses:
             self._inputs[key] = self._take(key) if stamp is None else stamp
         if caller.top_level is not None or kind == stamps.CODE or (self._may_keep_state and caller.function):
             self._kept.add(key)
+
+    def follow_link(self, caller: Caller, target: str, link: str) -> None:
+        """The task writes through a symbolic link, so what it has read there is the target."""
+        for kind in (stamps.CONTENTS, stamps.STATUS, stamps.EXISTENCE):
+            if kind + link in self._inputs:
+                self._inputs.setdefault(kind + target, self._inputs.pop(kind + link))
 
     def _take(self, key: str) -> str:
         kind, folder = stamps.split(key)
@@ -155,6 +164,8 @@ class Accesses:
                 self.check_dataset_file(path)
             self._dataset_files.add(path)
             self._log(Kind.DATASET_FILE, NO_KEY, encode_json(Snapshot(path, "", time.time(), False)))
+            if self.sync_records is not None:
+                self.sync_records()
 
     def stamp(self, caller: Caller, path: str, is_final: bool) -> None:
         """If the task dies, this tells its version of the file from somebody else's."""
@@ -170,6 +181,8 @@ class Accesses:
             self._record_snapshot(path, "", False)
 
     def _reopen(self, path: str) -> None:
+        if path in self._appended:
+            self._reopened.add(path)
         if path in self._snapshots:
             self._record_snapshot(path, "", False)
 
@@ -214,6 +227,7 @@ class Accesses:
         if all(self._is_own(path) or path in self._written_whole for path in paths):
             for path in paths:
                 self.write(caller, destination + path[len(source) :])
+                self._reopen(path)
                 self._note_removal(path)
         else:
             self.read(caller, stamps.TREE + source)
@@ -226,7 +240,9 @@ class Accesses:
         if self.is_known_writer(caller):
             self._begin_dataset_file(path)
             return None
-        if path in self.written or self._is_own(path):
+        # Others may append to a file whose header this task has written and closed.
+        is_closed = path in self._snapshots and self._snapshots[path].is_final and path not in self._reopened
+        if (path in self.written or self._is_own(path)) and not is_closed:
             self._reopen(path)
             return None
         if path not in self._appended:

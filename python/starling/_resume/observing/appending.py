@@ -86,7 +86,7 @@ class Appender:
         head = stamps.read_bytes(self._path, native.offset, count) or b""
         tail = stamps.read_bytes(self._path, native.offset + length - count, count) or b""
         span = Span(self._path, native.number, native.before, native.offset, length, native.time, head, tail)
-        self._record(span._replace(is_measured=True, may_grow=may_grow))
+        self._record(span._replace(is_measured=True, may_grow=may_grow, is_by_size=native.descriptor is None))
 
     def _end_of(self, native: _NativeWrites) -> int:
         if native.descriptor is None:

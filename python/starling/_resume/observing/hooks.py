@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import builtins
+import collections
+import fcntl
 import functools
 import io
 import linecache
@@ -103,6 +105,8 @@ def _open(frame: types.FrameType, name: Any, _mode: Any, flags: int) -> None:
         report_path(frame, "open_for_appending", path)
         if frame.f_back is None or frame.f_back.f_code is not _Open.__call__.__code__:
             report_path(frame, "append_natively", path, None)
+            if observer.running:
+                _Write.watch(path)
         return
     report_path(frame, "write", path, Operation.WRITE if flags & (os.O_TRUNC | os.O_EXCL) else Operation.UPDATE)
 
@@ -226,6 +230,28 @@ class _Probe(_Builtin):
             caller = caller.f_back
         kind = stamps.EXISTENCE if self._function.__name__ == "access" else stamps.STATUS
         observer.report(frame, "read", kind + path)
+
+
+class _Write(_Builtin):
+    """`os.write`, which is wrapped only once a task has opened a descriptor for appending."""
+
+    _paths: Final[collections.deque[str]] = collections.deque(maxlen=64)
+
+    @classmethod
+    def watch(cls, path: str) -> None:
+        if not cls._paths:
+            os.write = cls(os.write)
+        if path not in cls._paths:
+            cls._paths.append(path)
+
+    def __call__(self, descriptor: int, data: Any, /) -> Any:
+        if observer.running:
+            observing(self._report, descriptor, data)
+        return self._function(descriptor, data)
+
+    def _report(self, frame: types.FrameType, descriptor: int, data: Any) -> None:
+        if fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_APPEND and (path := resolve(descriptor)) in self._paths:
+            report_path(frame, "append", str(path), bytes(data), descriptor)
 
 
 class _Open(_Builtin):

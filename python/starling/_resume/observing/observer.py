@@ -167,6 +167,8 @@ def report_path(frame: FrameType, action: str, path: str, *details: Any) -> None
     """For a write to a file's contents, which follows a symbolic link."""
     target = resolve(os.path.realpath(path)) if os.path.islink(path) else path
     if target is not None and not os.path.isdir(target):
+        if target != path and action == "write":
+            report(frame, "follow_link", target, path)
         report(frame, action, target, *details)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import io
 import os
+import posix
 import types
 from collections.abc import Callable
 from typing import Any
@@ -20,10 +21,12 @@ from starling._resume.observing.observer import observing, report_path, resolve
 def observe(frame: types.FrameType, file: Any, mode: str) -> None:
     buffer = getattr(file, "buffer", file)
     raw = getattr(buffer, "raw", buffer)
-    if isinstance(raw.name, int) or (path := resolve(raw.name)) is None:
+    if (isinstance(raw.name, int) and "a" not in mode) or (path := resolve(raw.name)) is None:
+        return
+    if isinstance(raw.name, int) and not os.path.isfile(path):
         return
     # An unbuffered file must check for itself that it is still open.
-    write = raw.write if raw is file else functools.partial(os.write, raw.fileno())
+    write = raw.write if raw is file else functools.partial(posix.write, raw.fileno())
     if "a" in mode:
         _observe_appends(raw, path, write, is_buffered=raw is not file)
     elif observer.running:

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
+import logging
 import os
+import sys
 import time
+import traceback
 from typing import TYPE_CHECKING, Final
 
 from starling._resume.hooks import launcher
@@ -33,6 +37,9 @@ class ScriptFiles:
         self._replaced: dict[str, str] = {}
         """The status of each file before the script has truncated or removed it."""
         self._appended: set[str] = set()
+        self._is_old: dict[str, bool] = {}
+        self._unwarned: set[str] = set()
+        self._renamed_from: dict[str, str] = {}
 
     def __call__(self, caller: Caller, action: str, name: str, *details: object) -> None:
         if self._job.has_client:
@@ -45,12 +52,11 @@ class ScriptFiles:
             self._note_append(name)
         elif action in ("write", "remove", "move"):
             self._note_write(name, is_edit=action == "write" and (name in self._read or Operation.UPDATE in details))
-        if action == "move":
+        elif action == "append" and self._job.summary.tasks and name in self._appended:
+            self._remember("appends between tasks", name)
+        if action == "move" and len(self._renamed_from) < _PATHS_MAX:
+            self._renamed_from[str(details[0])] = name
             self._note_write(str(details[0]), is_edit=details[0] in self._read)
-        if action in ("write", "remove", "move", "append") and self._job.summary.tasks:
-            path = str(details[0]) if action == "move" else name
-            if path in self._edited or path in self._replaced:
-                self._remember("writes between tasks", path)
 
     def _note_read(self, caller: Caller, kind: str, path: str) -> None:
         # Libraries probe a path before they write to it.
@@ -63,7 +69,12 @@ class ScriptFiles:
             self._listed.add(path)
         if kind != stamps.CONTENTS:
             return
-        self._read.add(path)
+        if not _is_copying():
+            self._read.add(path)
+        # `fileinput` edits a file by renaming it, and then reading that.
+        if (source := self._renamed_from.get(path)) is not None:
+            self._read.add(source)
+            self._replaced.pop(source, None)
         if self._job.summary.tasks:
             self._remember(f"has read {stamps.status(path)}", path)
         elif path not in self._job.effects.files and not self.writes(path):
@@ -74,25 +85,27 @@ class ScriptFiles:
         if len(self._edited) + len(self._replaced) >= _PATHS_MAX:
             return
         self._remember("writes", path)
+        if self._job.summary.tasks:
+            self._remember("edits between tasks" if is_edit else "replaces between tasks", path)
         if is_edit:
             self._edited.add(path)
         else:
             self._replaced.setdefault(path, stamps.status(path))
 
     def _note_append(self, path: str) -> None:
-        if path in self._edited or path in self._replaced:
+        if path in self._appended or len(self._appended) >= _PATHS_MAX:
             return
         self._job.policy.prepare_script_access(path, is_listing=False)
-        has_earlier_rows = self._job.is_resuming and stamps.size_in(stamps.status(path)) > 0
-        self._note_write(path, is_edit=True)
-        if has_earlier_rows:
-            self._appended.add(path)
+        self._appended.add(path)
+        self._remember("writes", path)
+        if self._job.is_resuming and path not in self._replaced and stamps.size_in(stamps.status(path)) > 0:
+            self._unwarned.add(path)
             self.warn_of_appends()
 
     def warn_of_appends(self) -> None:
         """A skipped task returns its result again, and the script cannot tell."""
-        if self._appended and self._job.summary.resumed:
-            paths, self._appended = self._appended, set()
+        if self._unwarned and self._job.summary.resumed:
+            paths, self._unwarned = self._unwarned, set()
             warn(
                 f"the script itself appends to {enumerate_files(paths)}, so rows that it adds for skipped tasks are "
                 'there twice: open the file with "w" at the start of the script, or let the tasks append'
@@ -113,8 +126,31 @@ class ScriptFiles:
     def writes(self, path: str) -> bool:
         return self._recall("writes", path) is not None
 
-    def writes_between_tasks(self, path: str) -> bool:
-        return self._recall("writes between tasks", path) is not None
+    def replaces_between_tasks(self, path: str) -> bool:
+        return self._recall("replaces between tasks", path) is not None
+
+    def has_edited(self, path: str) -> bool:
+        """True if it has changed the file on the basis of its contents, and nobody has done so since that run."""
+        if path in self._edited:
+            return True
+        return self._recall("edits between tasks", path) is not None and self._is_no_newer_than_job(path)
+
+    def may_have_appended(self, path: str, is_after_finished_task: bool) -> bool:
+        """True if the unknown bytes after those of a task are likely to be the script's."""
+        if _is_log(path) or (is_after_finished_task and path in self._appended):
+            return True
+        if self._recall("appends between tasks", path) is not None and self._is_no_newer_than_job(path):
+            return True
+        # Without the launcher, the start of the script is not observed.
+        is_new_process = all(run.ended < launcher.imported_at for run in self._job.contents.runs.values())
+        return is_new_process and not self._job.options.is_from_start and self.may_have_recreated(path)
+
+    def _is_no_newer_than_job(self, path: str) -> bool:
+        """It keeps its first answer, since this run goes on to write to the file."""
+        if path not in self._is_old:
+            file, runs = stamps.FileStamp.parse(stamps.status(path)), self._job.contents.runs.values()
+            self._is_old[path] = file is not None and any(run.was_alive_at(file.mtime_ns / 1e9) for run in runs)
+        return self._is_old[path]
 
     def has_read_version(self, path: str, stamp: str) -> bool:
         return self._recall(f"has read {stamps.project(stamps.STATUS, stamp)}", path) is not None
@@ -125,16 +161,15 @@ class ScriptFiles:
         """True if it has truncated or removed the file. The status tells whether that has succeeded."""
         return path in self._replaced and self._replaced[path] != stamps.status(path)
 
-    def has_edited(self, path: str) -> bool:
-        """True if it has changed the file on the basis of its contents."""
-        return path in self._edited
-
     def may_have_recreated(self, path: str) -> bool:
         """True if the file is newer than the script, which may have allocated it in native code, or before it has
         opened the journal."""
         file = stamps.FileStamp.parse(stamps.status(path))
         started = self._job.started if self._job.options.is_from_start else launcher.imported_at
         return file is not None and started <= file.mtime_ns / 1e9 <= time.time() + CLOCK_SKEW_SECONDS
+
+    def has_probed(self, path: str) -> bool:
+        return path in self._probed
 
     def has_looked_for(self, path: str) -> bool:
         """True if it has read or tested for a file or folder, or has listed its parent."""
@@ -143,6 +178,22 @@ class ScriptFiles:
     def may_skip_finished_tasks(self) -> bool:
         """True if it has looked at a file that the job writes."""
         return any(map(self.has_looked_for, list(self._job.effects.files))) or any(map(self.writes, list(self._read)))
+
+
+def _is_copying() -> bool:
+    """A backup does not tell the script what the file holds."""
+    return any(frame.f_globals.get("__name__") == "shutil" for frame, _ in traceback.walk_stack(sys._getframe()))
+
+
+def _is_log(path: str) -> bool:
+    """What `logging` and the standard streams write is not observed."""
+    with contextlib.suppress(OSError):
+        if any(os.path.samestat(os.fstat(descriptor), os.stat(path)) for descriptor in (1, 2)):
+            return True
+    for logger in [logging.root, *logging.root.manager.loggerDict.values()]:
+        if any(getattr(handler, "baseFilename", None) == path for handler in getattr(logger, "handlers", ())):
+            return True
+    return False
 
 
 def _note_name(verb: str, path: str) -> str:
