@@ -227,7 +227,7 @@ class ResumePlan(OutputSaver):
         ]
         task_count, reasons = len(running), collections.Counter[str]()
         if job.is_resuming:
-            needed, lost_hits = self._load_hits(set(describer.user_functions.values()))
+            needed, lost_hits = self._load_hits(describer.hasher.user_names)
             running = [key for key in running if key in needed]
             reasons.update({_REDRAWN: lost_hits} if lost_hits else {})
             self._claim_effects(needed)

@@ -420,7 +420,9 @@ class Trial:
             # A plain second run fails in the same way.
             is_obstructed = "FileExistsError" in resumed.messages or "FileNotFoundError" in resumed.messages
             has_broken_dataset = any(name.startswith("job/data") for name in self.foreign)
-            assert has_broken_dataset or (is_obstructed and (self.foreign or case.edit == "new code")), "it has failed"
+            # Without the first item, each partition of a data set has another task.
+            has_other_tasks = case.edit == "new code" or (case.edit == "dropped item" and "to_zarr" in case.script)
+            assert has_broken_dataset or (is_obstructed and (self.foreign or has_other_tasks)), "it has failed"
             return
         assert self.foreign or case.edit in ("plugin", "new code", "dropped item"), "the run has stopped"
         if case.other_writer != "during" and not case.skips_by_itself:
@@ -449,8 +451,7 @@ class Trial:
         assert case.skips_by_itself or resumed.result == unbroken.result, f"the result differs: {resumed.result}"
         names = differing(describe(self.project), describe(project))
         assert not names, f"the folder differs: {names}"
-        # The tasks of Dask's writers have the absolute path of their target.
-        if case.edit is None and not case.resets_files and not (case.place == "copy" and "to_zarr" in case.script):
+        if case.edit is None and not case.resets_files:
             repeated = sum(outcome.points.count("<") for outcome in self.outcomes) - ITEMS
             assert repeated <= case.threads * len(case.kill_points), "too many tasks have run again"
 

@@ -234,12 +234,12 @@ def test_an_append_keeps_the_files_of_another_job_that_have_its_names(runs: Runs
 
 def test_an_append_keeps_a_file_that_another_job_writes_during_the_run(runs: Runs, store: Store) -> None:
     def program(has_rival: bool = False) -> None:
-        append = write(store, costly(runs, rows(parts=1)), append=True, compute=False)
+        append = write(store, costly(runs, rows(parts=1)), append=True, write_index=False, compute=False)
         if has_rival:
             subprocess.run(["cp", store / "other", store / "out/part.0.parquet"], check=True)
         append.compute()
 
-    store.write("other", rows(100, 1).to_parquet())
+    store.write("other", rows(100, 1).to_parquet(index=False))
     runs.crash(program, 0)
     with pytest.raises(ResumeError, match=r"has just written .*part\.0\.parquet"):
         runs.run(lambda: program(has_rival=True))

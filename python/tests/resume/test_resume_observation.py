@@ -290,6 +290,8 @@ def test_rows_that_have_moved_are_not_appended_again(job: Job) -> None:
     assert rows.read_text() == "n\n2\n1\n"
 
 
+# Both steps have the same outermost function, so the first looks like another version of the second.
+@pytest.mark.filterwarnings("ignore:`counted` has other arguments")
 @pytest.mark.parametrize("is_graph", [False, True])
 @pytest.mark.parametrize("always_runs", [False, True])
 def test_a_task_whose_dependency_runs_again_replaces_its_row(job: Job, is_graph: bool, always_runs: bool) -> None:

@@ -198,7 +198,7 @@ def test_tasks_that_take_the_time_are_other_tasks(project: Project) -> None:
     "task",
     [
         "Path('rows').exists() or Path('rows').write_text('header'); append(item)",
-        "os.write(os.open('rows', os.O_WRONLY | os.O_APPEND | os.O_CREAT), b'row')",
+        "rows = os.open('rows', os.O_WRONLY | os.O_APPEND | os.O_CREAT); os.write(rows, b'row')",
     ],
     ids=["after a header", "through a descriptor"],
 )

@@ -167,7 +167,7 @@ def _find_zarr_source(value: Any) -> ZarrSource | None:
                 f"the files of a Zarr array in a {type(value.store).__name__} are unknown: give a path or a URL, or "
                 "a read-only store of Icechunk or obstore"
             )
-        return ZarrSource(value, folder, _HashedOnce((describe_location(folder), zarr_layout.describe_array(value))))
+        return ZarrSource(value, folder, identify_zarr_array(value, folder))
     if not type(value).__module__.startswith("xarray."):
         return None
     if type(value).__name__ == "ZarrArrayWrapper":
@@ -180,6 +180,10 @@ def _find_zarr_source(value: Any) -> ZarrSource | None:
     is_whole = all(isinstance(it, slice) and it.step in (None, 1) for it in key) and value.shape == source.array.shape
     keeps_index = source.keeps_index and is_whole and type(value).__name__ in _ELEMENTWISE_WRAPPERS
     return ZarrSource(source.array, source.folder, wrapper, keeps_index)
+
+
+def identify_zarr_array(array: Any, folder: Location) -> object:
+    return _HashedOnce((describe_location(folder), zarr_layout.describe_array(array)))
 
 
 def _read_block(job: JournalRun, call: Call) -> Effect | None:

@@ -38,10 +38,21 @@ def _store_block(job: JournalRun, call: Call) -> Effect | None:
     if not chunks.are_whole:
         job.summary.count({"tasks write parts of Zarr chunks or shards: use chunks that are multiples of these": 0})
     options = without_computed((), {name: arguments.get(name) for name in ("x", "return_stored", "load_stored")})
-    identity = source.identity, chunks.ranges, options
+    target = source.identity
+    if (first := _in_first_run(job, source.folder)) != source.folder:
+        target = read_rules.identify_zarr_array(array, first)
+    identity = target, chunks.ranges, options
     # With `return_stored`, the result may be the array, which holds the credentials of its store.
     is_verifiable = chunks.are_whole and not arguments["return_stored"]
     return Effect(identity, outputs=ZarrChunks(source.folder, chunks.names, is_verifiable))
+
+
+def _in_first_run(job: JournalRun, folder: Location) -> Location:
+    """A write keeps its fingerprint if the project is copied or moved."""
+    first = next(iter(job.contents.runs.values()), None)
+    if first is None or folder.fs is not None:
+        return folder
+    return Location(first.relocation.earlier_path(folder.path))
 
 
 def _write_parquet(job: JournalRun, call: Call) -> Effect:
@@ -50,7 +61,7 @@ def _write_parquet(job: JournalRun, call: Call) -> Effect:
     folder, is_known = Location.of(writer.path, writer.fs), name_of(writer.engine) == _ARROW_ENGINE
     outputs = PartitionedFiles(folder, (), is_known) if writer.partition_on else Files(folder, [name], is_known)
     options = {**vars(writer), "fs": None, "path": None, "name_function": None, "i_offset": None}
-    identity = describe_location(folder), name, number == 0, options, without_computed([frame], {})
+    identity = describe_location(_in_first_run(job, folder)), name, number == 0, options, without_computed([frame], {})
     return Effect(identity, outputs=outputs)
 
 

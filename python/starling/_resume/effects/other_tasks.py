@@ -91,6 +91,9 @@ class OtherTasks:
         job, run = self._job, self._effects.runs[group.run]
         has_other_version = run.version != job.program.version
         has_other_code = job.script.has_other_settings or (has_other_version and run.text != job.program.text)
+        if run.relocation.has_moved and not job.script.may_skip_finished_tasks():
+            # Tasks that have absolute paths are other tasks now.
+            has_other_code = True
         guarded: dict[str, list[Execution]] = collections.defaultdict(list)
         if job.has_accepted_version or not (has_other_version or has_other_code):
             return guarded

@@ -119,6 +119,8 @@ class Hasher:
         # Objects in a cycle, whose hashes are valid only within the outermost object.
         self._provisional: list[int] = []
         self.has_user_code = False
+        self.user_names: set[str] = set()
+        """Those of the user's functions and classes in the hashed values."""
         self.user_function: str | None = None
         """The name of the first such function since this was reset."""
 
@@ -266,6 +268,7 @@ class Hasher:
 
     def _note_user_code(self, value: Any) -> None:
         self.has_user_code = True
+        self.user_names.add(getattr(value, "__name__", ""))
         self.user_function = self.user_function or getattr(value, "__name__", None)
         self._job.may_keep_state = self._job.may_keep_state or may_keep_state(value)
 
