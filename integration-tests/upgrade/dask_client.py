@@ -5,6 +5,7 @@ file runs with the Python packages of both builds.
 """
 
 import sys
+import tempfile
 
 import dask
 import dask.array as da
@@ -12,6 +13,7 @@ import dask.bag as db
 import dask.dataframe as dd
 import numpy as np
 import pandas as pd
+import xarray as xr
 
 from starling import Client
 
@@ -25,6 +27,17 @@ def check_arrays():
     np.testing.assert_array_equal((array @ array.T).compute(), numbers @ numbers.T)
     persisted = (array + 1).persist()
     np.testing.assert_array_equal(persisted.rechunk((6, 2)).sum(axis=0).compute(), (numbers + 1).sum(axis=0))
+
+
+def check_fast_blocks():
+    """The blocks are large enough to be fused into programs."""
+    numbers = np.random.default_rng(0).uniform(1, 2, (8, 300, 400))
+    with tempfile.NamedTemporaryFile(suffix=".nc") as file:
+        xr.DataArray(numbers, dims=("time", "y", "x")).to_netcdf(file.name)
+        with xr.open_dataarray(file.name, chunks={"time": 2}) as array, dask.annotate(speculative=False):
+            deviations, products = dask.compute((array * 2).std("time"), array.prod("time"))
+    np.testing.assert_allclose(deviations, (numbers * 2).std(axis=0))
+    np.testing.assert_allclose(products, numbers.prod(axis=0))
 
 
 def check_bags():
@@ -77,7 +90,7 @@ def check_engine():
 
 def main():
     with Client(sys.argv[1]):
-        for check in (check_arrays, check_bags, check_delayed, check_frames, check_engine):
+        for check in (check_arrays, check_fast_blocks, check_bags, check_delayed, check_frames, check_engine):
             check()
 
 
