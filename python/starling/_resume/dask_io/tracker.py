@@ -133,7 +133,8 @@ class FileTracker:
     def prepare_unknown_reads(self) -> None:
         """Called before tasks or a subprocess run that may read any target."""
         for target in list(self.targets.values()):
-            if target.leftovers.premature and not target.is_in_call:
+            # This may be the thread of fsspec, which must not wait for a store. Remote files are aside already.
+            if target.leftovers.premature and not target.is_in_call and target.location.fs is None:
                 target.leftovers.set_aside_premature()
 
     def prepare_unobserved_reads(self, target: Target) -> None:

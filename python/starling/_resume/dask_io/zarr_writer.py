@@ -157,13 +157,18 @@ def _find_foreign(
     # A journal of version 1 lacks the flags.
     own = own or {*(variables or ()), *(name for it in target.earlier_calls for name in it.details.get("new", ()))}
     foreign = set()
-    own.update(name.partition("/")[0] for name in target.earlier_files)
+    lazy = {name.partition("/")[0] for name in target.earlier_files}
+    own |= lazy
+    # Without later calls, and without tasks that write by themselves, the names of all their chunks are known.
+    knows_chunks = len(target.earlier_calls) == 1 and not context.job.contents.volatile
     for name, stamp in files.items():
         member, *rest = parts = name.split("/")
         if name.endswith(".partial"):
             continue
         groups = (target.location.join("/".join(parts[:count])) for count in range(1, len(parts)))
         is_expected = member in own or (not rest and zarr_layout.is_metadata(name))
+        if knows_chunks and member in lazy and _WRITTEN_BY_CLIENT + member not in target.earlier_flags:
+            is_expected = name in target.earlier_files or zarr_layout.is_metadata(name)
         is_expected = is_expected or any(context.job.files.targets.open(group).earlier_calls for group in groups)
         if not context.job.files.ownership.owns(target.location.join(name), stamp, is_expected):
             foreign.add(member if variables is not None else name)
