@@ -320,7 +320,8 @@ def test_the_runners_are_pickled_by_their_released_names() -> None:
     ],
 )
 def test_a_read_with_resources_gets_a_copy_only_on_request(target: Target, fields: Any, expected: list[Any]) -> None:
-    getter = pytest.importorskip("dask.array.core").getter
-    nodes = {key: DaskTask(key, function) for key, function in zip(BLOCKS, (getter, getter, print), strict=True)}
+    read = pytest.importorskip("dask.bytes.core").read_block_from_file
+    file = pytest.importorskip("fsspec").open(__file__)
+    nodes = {key: DaskTask(key, function, file) for key, function in zip(BLOCKS, (read, read, print), strict=True)}
     find_speculative(graph := TaskGraph(nodes, BLOCKS, **fields), target)
     assert graph.speculative == set(expected)
