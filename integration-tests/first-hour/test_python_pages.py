@@ -108,7 +108,7 @@ def test_the_readme_s_cluster(reader):
 def test_the_first_steps_through_the_loss_of_the_leader(reader, installer):
     *installation, version = PYTHON_PAGE["Install"].commands()
     assert installation == [*DEMOS, ACTIVATE_DEMO]
-    assert reader.run(version).startswith("starling ")
+    assert reader.run(version).splitlines()[-1].startswith("starling ")
 
     prompt = open_prompt(reader)
     collections, sql = PYTHON_PAGE["Use Dask's collections"].blocks("python")
