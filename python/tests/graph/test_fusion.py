@@ -221,8 +221,9 @@ def test_the_retry_of_a_block_repeats_no_effect_of_another(
         array = da.from_array(LoggedSource(tmp_path), (1, 4), name=False, meta=ones._meta, inline_array=True)
     else:
         stored = da.store(ones, LoggedTarget(tmp_path), lock=False, compute=False, return_stored=True)
-        # Dask 2025.1 gives the stored array a wrong meta.
-        stored._meta = ones._meta
+        # Dask 2025.1 returns a tuple even for one array.
+        if isinstance(stored, tuple):
+            (stored,) = stored
         parts = [stored, da.zeros_like(ones)]
         array = da.concatenate(parts if kind == "store first" else parts[::-1])
     with dask.config.set({"starling.native-min-size": 0} if kind == "source" else {}):
