@@ -10,7 +10,7 @@ import weakref
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from starling._clusters.takeover.agents.comms import Changes, TakeoverError, ask
+from starling._clusters.takeover.agents.comms import Changes, TakeoverError, ask, logger
 from starling._clusters.takeover.agents.installation import (
     PACKAGE,
     PROGRAM,
@@ -69,6 +69,7 @@ class FileStore:
             await comm.write(name in self.wanted)
             if name not in self.wanted:
                 return
+            logger.debug("A client uploads %s", name)
             path = f"{self._path(name)}.new"
             try:
                 await receive_file(comm, path, self._count_chunk)
