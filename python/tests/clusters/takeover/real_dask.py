@@ -113,7 +113,8 @@ class TestBareHosts:
         client.wait_for_workers(2, TIMEOUT_SECONDS)
         assert client.submit(socket.gethostname, workers=["second"]).result() == "second"
         assert "through Dask's connection" in hosts.logs()
-        assert hosts.logs().count("A client uploads") == 2, "the program and the package are each sent once"
+        # The log also has the source of the agent.
+        assert hosts.logs().count("DEBUG - A client uploads") == 2, "the program and the package are each sent once"
 
     def test_a_second_client_shares_the_takeover(self, client: Client, hosts: DaskHosts) -> None:
         client.publish_dataset(answer=client.submit(abs, -42))
