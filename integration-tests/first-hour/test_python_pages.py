@@ -4,7 +4,6 @@ import contextlib
 import re
 import shlex
 import sys
-import time
 
 import pytest
 
@@ -125,10 +124,13 @@ def test_the_first_steps_through_the_loss_of_the_leader(reader, installer):
     wait_until(lambda: "survives the loss of any" in reader.run(status), "three voters")
     connect, _, compute = section.block("python").rstrip().rpartition("\n")
     enter(prompt, connect)
+    observer = open_prompt(reader)
+    enter(observer, "from starling import Client; client = Client('127.0.0.1:8786')")
     before = prompt.output
     prompt.type(compute)
-    # The tasks sleep for at least 16 s.
-    time.sleep(3)
+    has_results = "print(all(worker['metrics']['task_counts'].get('memory', 0) > 1 for worker in workers.values()))"
+    question = f"workers = client.scheduler_info()['workers']\n{has_results}"
+    wait_until(lambda: enter(observer, question) == ["True"], "results on all nodes")
     reader.run(section.inline("pkill"))
     wait_until(lambda: leader.process.poll() is not None, "the end of the leader")
     assert "328350" not in prompt.output.removeprefix(before)
