@@ -32,8 +32,15 @@ class Target:
 
     def counts_steps(self) -> bool:
         """False while any node would apply a timeout or retries to a fused task as a whole."""
+        return self._confirms("counts_steps")
+
+    def speaks_v13(self) -> bool:
+        """False while any node has an earlier protocol, whose workers cannot load the pickle forms of this one."""
+        return self._confirms("speaks_v13")
+
+    def _confirms(self, question: str) -> bool:
         try:
-            return bool(RpcRequest(self.session, "counts_steps", {}).send_and_wait(flags=None))
+            return bool(RpcRequest(self.session, question, {}).send_and_wait(flags=None))
         except StarlingError:
             # If the cluster is lost, the submission raises that again.
             return False

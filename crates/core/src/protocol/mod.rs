@@ -52,6 +52,8 @@ pub use self::messages::{ClientMessage, ClientReply, WorkerMessage, WorkerOrder}
 pub const V11: u32 = 11;
 /// The first protocol with posts between entities, the handover of votes, and limits for each step of a task.
 pub const V12: u32 = 12;
+/// The protocol of release 0.3. Links do not drop its messages for an older peer, so a sender checks the peer first.
+pub const V13: u32 = 13;
 
 /// A type of the current protocol that extends a released one.
 pub trait Envelope: Sized {

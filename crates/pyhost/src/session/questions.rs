@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use starling_client::coordination::LEASE_DEFAULT;
 use starling_client::{Cluster, PartitionLayout};
-use starling_core::protocol::V12;
+use starling_core::protocol::{V12, V13};
 use starling_link::question::check_every_node_speaks;
 use starling_runtime::task::Future;
 
@@ -71,6 +71,7 @@ pub(super) enum JsonRequest {
     IsIdle,
     HasInputSets,
     CountsSteps,
+    SpeaksV13,
     WaitUntilIdle { timeout_ms: u64 },
     ShutDownCluster,
     Services,
@@ -119,7 +120,8 @@ impl Session {
             JsonRequest::IsIdle => Ok(crate::stalls::is_idle(&cluster).await.map_err(to_message)?.into()),
             // Only the package of 03682169 asks this.
             JsonRequest::HasInputSets => Ok(true.into()),
-            JsonRequest::CountsSteps => Ok(counts_steps(&cluster).await.into()),
+            JsonRequest::CountsSteps => Ok(all_nodes_speak::<V12>(&cluster).await.into()),
+            JsonRequest::SpeaksV13 => Ok(all_nodes_speak::<V13>(&cluster).await.into()),
             JsonRequest::Services => Ok(metrics::services(&cluster).await),
             JsonRequest::Metrics { workers } => Ok(metrics::worker_metrics(&cluster, workers).await),
             JsonRequest::Inspect { workers, query } => debugging::inspect(&cluster, workers, query).await,
@@ -247,13 +249,13 @@ impl Session {
     }
 }
 
-/// True if all nodes apply timeouts and retries to each step of a fused task. Asks them until that has been so once.
-async fn counts_steps(cluster: &Cluster) -> bool {
+/// Asks the nodes until all of them have spoken the protocol once.
+async fn all_nodes_speak<const PROTOCOL: u32>(cluster: &Cluster) -> bool {
     #[derive(Default)]
-    struct Support(tokio::sync::OnceCell<()>);
+    struct Support<const PROTOCOL: u32>(tokio::sync::OnceCell<()>);
 
-    let check = || check_every_node_speaks(cluster.mesh(), Vec::new(), V12);
-    cluster.extension(Support::default).0.get_or_try_init(check).await.is_ok()
+    let check = || check_every_node_speaks(cluster.mesh(), Vec::new(), PROTOCOL);
+    cluster.extension(Support::<PROTOCOL>::default).0.get_or_try_init(check).await.is_ok()
 }
 
 #[cfg(test)]
