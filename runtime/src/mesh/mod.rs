@@ -457,6 +457,13 @@ impl Mesh {
         !view.members.contains_key(&node) && view.down.get(&node).is_some_and(|down| down.has_ended)
     }
 
+    /// True if a former member has stopped responding, and is not known to have [ended](Mesh::has_ended).
+    #[doc(hidden)]
+    pub fn is_unresponsive(&self, node: NodeId) -> bool {
+        let view = self.shared().view.borrow();
+        !view.members.contains_key(&node) && view.down.get(&node).is_some_and(|down| !down.has_ended)
+    }
+
     /// True if a former member announced that it was leaving, to this node or to another.
     pub fn has_left(&self, node: NodeId) -> bool {
         let view = self.shared().view.borrow();

@@ -34,6 +34,11 @@ pub struct EntityTypeOverview {
     pub version: u32,
     /// The nodes whose programs have the type, including absent ones that may return.
     pub hosts: Vec<EntityHost>,
+    /// The latest version that a stored state may have. An earlier program cannot load such an entity. It is 0 if the
+    /// leader has not reported it.
+    // It travels in a message of its own, since protocol 12 has this struct.
+    #[serde(skip)]
+    pub stored_version: u32,
 }
 
 /// A node whose program has a type.
