@@ -305,13 +305,14 @@ OPTIONAL = [
     Step(
         "takeover",
         "Starling inside real Dask clusters",
-        "deploy/check/takeover dask target/quick/starling-minimal",
+        " && ".join(f"deploy/check/takeover {suite} target/quick/starling-minimal" for suite in ("dask", "platform")),
         needs=MINIMAL,
         locks=("dpkg",),
         paths=(
             ".ci/pins/takeover-dask.txt",
             "deploy/check/takeover",
             "python/starling/_clusters/takeover",
+            "python/starling/_dask_hooks/dask_clients.py",
             "python/starling/_distributed/platforms.py",
             "python/tests/clusters/takeover",
         ),

@@ -138,7 +138,7 @@ def test_the_first_steps_through_the_loss_of_the_leader(reader, installer):
 
 
 def test_the_first_example_inside_a_dask_cluster(reader):
-    section = read_page("docs/dask-clusters.md")[""]
+    section = read_page("docs/dask-clusters.md")["Without a platform"]
     # The further packages stay out of the environment, which other tests use too.
     prefix = shlex.quote(str(reader.home / "packages"))
     reader.setup.append(

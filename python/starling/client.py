@@ -30,7 +30,8 @@ from starling._client.user_code import CodeOptions
 from starling._clusters.deploy import connecting
 from starling._clusters.deploy.companion import Companion, startup_hooks
 from starling._clusters.takeover.connection import Takeover
-from starling._clusters.takeover.dask_cluster import ClientSetting, take_over
+from starling._clusters.takeover.dask_cluster import ClientSetting, DaskCluster, take_over
+from starling._clusters.takeover.discovery import find_target
 from starling._clusters.takeover.target import Target
 from starling._core import addresses, event_loop, open_clients, task_context, thread_context
 from starling._core.assignable import assignable_property
@@ -51,8 +52,8 @@ from starling._shuffle import hooks as shuffle_hooks
 from starling._sql.parameters import Parameters
 from starling.cluster import Cluster
 from starling.datasets import Datasets as Datasets
+from starling.errors import ClusterLost, StarlingError
 from starling.errors import KilledWorker as KilledWorker
-from starling.errors import StarlingError
 from starling.errors import VersionMismatch as VersionMismatch
 from starling.executor import ClientExecutor
 from starling.future import Future as Future
@@ -87,7 +88,7 @@ class Client(
         The address of any node, such as `"10.12.0.10:8786"`, or a :class:`Cluster`. Inside a task, an address of the
         task's own cluster needs no secret, because the client uses the worker's connection. A ticket from
         `starling ticket` replaces both address and secret. A viewer ticket allows only read-only calls. Given a
-        cluster or client of Dask, such as dask-gateway's, Starling runs inside that cluster.
+        cluster or client of Dask, such as dask-gateway's, or the address of its scheduler, Starling runs inside it.
     timeout
         The connection timeout, in seconds or as a string like `"10s"`. Dask's setting
         `distributed.comm.timeouts.connect` replaces the default.
@@ -168,8 +169,11 @@ class Client(
     ) -> None:
         self.cluster: Cluster | None = None
         self._owned: Companion | Cluster | Takeover | None = None
-        if target := Target.of(address, options.get("security")):
-            address, options["security"] = target.address, None
+        names_secret = bool(secret_file or insecure)
+        security = options.get("security")
+        target = Target.of(address, security)
+        if target:
+            address = target.address
         elif not isinstance(address, (Cluster, type)):
             # Runners and other libraries' cluster managers have this attribute.
             address = getattr(address, "scheduler_address", address)
@@ -192,21 +196,22 @@ class Client(
         has_threads = isinstance(address, Cluster) and address._runs_in_threads
         if running and (processes := options.get("processes")) is not None and bool(processes) == has_threads:
             warnings.warn(f"processes={processes} has no effect, since the cluster is already running", stacklevel=2)
+        may_be_dask = bool(running) and not (target or names_secret or task_context.current_slot())
+        if may_be_dask and not isinstance(address, Cluster):
+            target = find_target(address, scheduler_file, security, has_tried_starling=False)
+        if not target:
+            connecting.refuse_certificates(security)
         if isinstance(address, Cluster):
             self.cluster = address
             self._session = address._companion.session
-        elif target and (taken := take_over(target, name, seconds(timeout), bool(secret_file or insecure))):
-            self.cluster, self._owned = cast(Cluster, taken), taken._takeover
-            self._session, self._setting = self._owned.session, ClientSetting(self)
-            # These configure the Dask cluster and the way to it, so they must not warn that they have no effect.
-            of_dask = ("distributed.comm.", "distributed.scheduler.")
-            settings = {key: value for key, value in settings.items() if not key.startswith(of_dask)}
+        elif target and (taken := take_over(target, name, seconds(timeout), names_secret)):
+            self._enter_takeover(taken)
         elif address is None and scheduler_file is None:
             if resume is not None and options.get("processes", True):
                 options["env"] = {**(options.get("env") or {}), task_context.OBSERVE_VARIABLE: "1"}
             self.cluster = self._owned = LocalCluster(timeout=timeout, **options)
             self._session = self.cluster._companion.session
-        elif address is not None and not (secret_file or insecure) and (task_client := _client_of_task_at(address)):
+        elif address is not None and not names_secret and (task_client := _client_of_task_at(address)):
             # The task's client is already the default, and tasks seldom close their clients.
             self._session, set_as_default = task_client._session, False
             self._key_scope = PrivateKeyScope(self._session)
@@ -215,8 +220,21 @@ class Client(
             join = functools.partial(
                 connecting.join, address, scheduler_file, name and str(name), secret_file, insecure
             )
-            self._owned = client_settings.connect(join, timeout, settings)
-            self._session, self._address = self._owned.session, address
+            try:
+                self._owned = client_settings.connect(join, timeout, settings)
+                self._session, self._address = self._owned.session, address
+            except ClusterLost:
+                # Dask's scheduler may have started meanwhile, or have TLS.
+                target = (
+                    find_target(address, scheduler_file, security, has_tried_starling=True) if may_be_dask else None
+                )
+                if not (target and (taken := take_over(target, name, seconds(timeout), names_secret))):
+                    raise
+                self._enter_takeover(taken)
+        if isinstance(self._owned, Takeover):
+            # These configure the Dask cluster and the way to it, so they must not warn that they have no effect.
+            of_dask = ("distributed.comm.", "distributed.scheduler.")
+            settings = {key: value for key, value in settings.items() if not key.startswith(of_dask)}
         self._start(set_as_default)
         # The client of a task would print on its worker, and a viewer may not read topics.
         is_of_task = self.cluster is None and self._session.before_waiting is not None
@@ -229,6 +247,12 @@ class Client(
         except BaseException:
             self.__exit__(None, None, None)
             raise
+
+    def _enter_takeover(self, cluster: DaskCluster) -> None:
+        self.cluster = cast(Cluster, cluster)
+        self._owned = cluster._takeover
+        self._session = self._owned.session
+        self._setting = ClientSetting(self)
 
     @classmethod
     def _of_session(cls, session: Session) -> Client:
@@ -440,6 +464,8 @@ class Client(
         >>> other.cluster.status
         'closed'
         """
+        if isinstance(self._owned, Takeover):
+            self._owned.terminates_scheduler = self._owned.target.is_plain_address
         try:
             if self.cluster is None and self.status == "running" and not self._session.is_over:
                 self._request_shutdown()

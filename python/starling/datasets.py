@@ -19,7 +19,7 @@ import zlib
 from collections.abc import AsyncIterator, Iterator, MutableMapping, Sequence
 from typing import Any, Final
 
-from starling._core import event_loop, shared_names, shares, task_context
+from starling._core import dataset_names, event_loop, shared_names, shares, task_context
 from starling._core.client_base import ClientBase
 from starling._core.keys import has_token, with_suffix
 from starling._core.rpc import is_awaited
@@ -30,10 +30,8 @@ from starling._protocol.call_format import StandIn
 from starling._protocol.wire import Buffer
 from starling.future import Future
 
-ACTOR_PREFIX: Final = "starling.actor/"
+ACTOR_PREFIX: Final = dataset_names.ACTOR_PREFIX
 SHARE_PREFIX: Final = shares.PREFIX
-_RESERVED: Final = (ACTOR_PREFIX, SHARE_PREFIX)
-"""The name prefixes of the internal datasets that keep named actors, and the futures in queues and variables, alive."""
 _DURABLE: Final = b'{"durable": true}'
 _DATASET_SHARES: Final = f"{SHARE_PREFIX}dataset-"
 _SHARE_WAITS: Final = (0, 0.01, 0.03, 0.1, 0.3, 1.0)
@@ -76,7 +74,7 @@ class Datasets(MutableMapping[str, Any]):
             True to replace an existing dataset with this name. Otherwise that raises `KeyError`, as assignment does.
         """
         encoded = shared_names.encode(name)
-        if isinstance(name, str) and name.startswith((*_RESERVED, shared_names.PREFIX)):
+        if isinstance(name, str) and name.startswith((*dataset_names.RESERVED_PREFIXES, shared_names.PREFIX)):
             raise ValueError(f"the name {name!r} is reserved: give one that does not begin with 'starling.'")
         pieces, outputs = dump_with_futures(value, self._session, first=1)
         if name in self:
@@ -176,8 +174,7 @@ class Datasets(MutableMapping[str, Any]):
         return len(self._names())
 
     def _names(self) -> list[Any]:
-        names = [shared_names.decode(name) for name in self._session.rpc("data_sets") if not name.startswith(_RESERVED)]
-        return sorted(names, key=lambda name: isinstance(name, str))
+        return dataset_names.published(self._session.rpc("data_sets"))
 
 
 def _share_prefix(encoded_name: str) -> str:

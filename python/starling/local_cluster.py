@@ -333,6 +333,7 @@ def _default_workers(cores: int) -> int:
 
 
 def _check_options(others: dict[str, Any], scheduler_options: Iterable[str]) -> None:
+    connecting.refuse_certificates(others.get("security"))
     names = connecting.cluster_options(others).keys() - _IGNORED_OPTIONS - keywords.WORKER_KEYWORDS.keys()
     if unknown := sorted({*names, *(set(scheduler_options) - keywords.SCHEDULER_KEYWORDS.keys())}):
         raise TypeError(

@@ -12,6 +12,9 @@ from typing import Any, Final
 
 DEFAULT_PORT: Final = 8786
 
+dask_worker_names: Final[dict[str, Mapping[str, str]]] = {}
+"""For each takeover of this process, the names of Dask's workers by their addresses. Their nodes have those names."""
+
 _LOCATION: Final = r"(?:\[(?P<ipv6>[^]]+)\]|(?P<host>[^:/[\]]*))(?::(?P<port>\d+))?(?:/.*)?"
 
 
@@ -125,6 +128,15 @@ def is_among(address: str, endpoints: Collection[str]) -> bool:
         return False
 
 
+def to_worker_name(name: str) -> str:
+    """Translates the address of Dask's worker in a takeover, and returns anything else unchanged."""
+    for names in list(dask_worker_names.values()):
+        for address in (name, f"tcp://{name}", f"tls://{name}"):
+            if address in names:
+                return names[address]
+    return name
+
+
 def is_named(worker: Mapping[str, Any], name: str) -> bool:
     """True if `name` is the worker's address, name, host, IP address, `HOST:PORT`, or a prefix of its id."""
     location, _, short_id = parse_address(name)[1].partition("/")
@@ -139,7 +151,7 @@ def select(workers: list[dict[str, Any]], names: str | Iterable[str] | None) -> 
     """The workers that match any of the names, or all workers if no names are given."""
     wanted = [names] if isinstance(names, str) else list(names or ())
     ids: set[str] = set()
-    for name in wanted:
+    for name in map(to_worker_name, wanted):
         # A name such as "0" may also be a prefix of another worker's id.
         exact = [worker for worker in workers if name in (worker["name"], worker["host"])]
         ids.update(worker["id"] for worker in exact or workers if is_named(worker, name))

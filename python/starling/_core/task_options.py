@@ -12,6 +12,7 @@ import sys
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
+from starling._core.addresses import to_worker_name
 from starling._core.durations import seconds
 from starling._protocol.task_keys import FlaggedOptions
 
@@ -77,7 +78,7 @@ def _options(
     if priority and priority != int(priority):
         raise ValueError(f"priority is {priority!r}: give an integer")
     options = {
-        "workers": worker_names,
+        "workers": list(map(to_worker_name, worker_names)),
         "resources": _round_device_share(resources or {}),
         "retries": retries and int(retries),
         "priority": priority and int(priority),

@@ -473,6 +473,11 @@ PATCHES: Final[dict[str, Patch]] = {
         "`as_distributed()`; their `get_client` returns Starling's",
         applied_by="_distributed",
     ),
+    "closing_dask_clients": Patch(
+        "sys:meta_path",
+        "keeps a closing client of `distributed` from resetting the scheduler",
+        applied_by="dask_clients",
+    ),
     "mpi_close_signal": Patch(
         "sys:modules", "has a `send_close_signal` in `dask_mpi` that repeats its request", applied_by="_distributed"
     ),

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
 from starling._dask_compat import held_files, import_hooks, patching, releases
-from starling._dask_hooks import allocations, entry_points, file_locks
+from starling._dask_hooks import allocations, dask_clients, entry_points, file_locks
 from starling._dask_hooks.scheduler import _Scheduler as _Scheduler
 from starling._settings import config, nodes
 
@@ -70,6 +70,8 @@ def _apply_overrides(_: types.ModuleType) -> None:
             dask.config.set({_HIDDEN_FRAMES_SETTING: [*others, _STARLING_FRAMES] if _overrides else others})
         for name in _applied.keys() - _overrides.keys():
             applied, previous = _applied.pop(name)
+            if name == "scheduler":
+                previous = dask_clients.release_scheduler(previous)
             if dask.config.get(name, None) == applied:
                 dask.config.set({name: previous})
                 # This key has no default, so that a None would hide the default of `dask.config.get`.
@@ -81,6 +83,8 @@ def _apply_overrides(_: types.ModuleType) -> None:
             if applied != value:
                 dask.config.set({name: value})
                 _applied[name] = value, previous
+                if name == "scheduler":
+                    dask_clients.keep_scheduler(value)
 
 
 config.install_defaults()

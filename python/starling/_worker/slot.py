@@ -31,7 +31,17 @@ from starling._core.task_context import get_worker as get_worker
 from starling._protocol import bundle_format, call_bundles, call_format, pinned_results, task_keys, wire
 from starling._protocol.read_only import ReadOnly
 from starling._protocol.wire import Connection, Frame, Received, Value
-from starling._worker import events, heap, input_cache, job_signals, lifeline, profiler, received_bundles, stack_history
+from starling._worker import (
+    events,
+    heap,
+    host_variables,
+    input_cache,
+    job_signals,
+    lifeline,
+    profiler,
+    received_bundles,
+    stack_history,
+)
 from starling._worker.actor_host import ActorHost
 from starling._worker.events import notify_sender, to_node
 from starling._worker.failures import raised_frame, reschedule_request
@@ -205,6 +215,8 @@ class Slot:
         functions_by_thread[thread] = call_format.load_call
         whole_call = task_keys.whole_call(call, inputs) if inputs else call
         task_keys.calls_by_thread[thread] = [whole_call]
+        if host_variables.PATH:
+            host_variables.refresh()
         if not stack_history.is_sampling:
             stack_history.start()
         if job_signals.received and len(self._running) == 1:

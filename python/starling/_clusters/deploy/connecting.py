@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.machinery
 import json
 import os
 import socket
@@ -28,12 +27,15 @@ _PICKLE_COMPATIBLE: Final = {"cuda", "dask", "error", "msgpack", "pickle"}
 """Dask's own serializers, which give the same values as pickle."""
 
 
-def cluster_options(options: dict[str, Any]) -> dict[str, Any]:
-    """Filters a client's keyword arguments down to the options for its cluster."""
-    if has_certificates(options.get("security")):
+def refuse_certificates(security: object) -> None:
+    if has_certificates(security):
         raise TypeError(
             "Starling does not use TLS certificates: leave out security, and give the cluster's secret_file"
         )
+
+
+def cluster_options(options: dict[str, Any]) -> dict[str, Any]:
+    """Filters a client's keyword arguments down to the options for its cluster."""
     for name in ("serializers", "deserializers"):
         if (given := options.get(name)) is not None and not {"pickle"} <= set(given) <= _PICKLE_COMPATIBLE:
             warnings.warn(f"{name}={given!r} has no effect: all values are sent and loaded as pickles", stacklevel=3)
@@ -79,11 +81,6 @@ def _is_refused(address: str) -> bool:
     return False
 
 
-def _may_be_dask(address: str | None) -> bool:
-    has_scheme = (address or "").startswith(("tcp://", "tls://"))
-    return has_scheme and importlib.machinery.PathFinder.find_spec("distributed") is not None
-
-
 def join(
     address: str | None,
     scheduler_file: str | os.PathLike[str] | None,
@@ -110,10 +107,7 @@ def join(
     time_left = deadline(timeout)
     try:
         companion = Companion(arguments, timeout, {}, ticket)
-    except ClusterLost as error:
-        if not StandIn.is_used and _may_be_dask(address):
-            advice = "If the address is that of Dask's scheduler, use `Client(distributed.Client(address))`"
-            raise ClusterLost(f"{error}. {advice}") from None
+    except ClusterLost:
         # Dask programs may start together with their scheduler.
         if not StandIn.is_used or address is None or ticket:
             raise

@@ -35,6 +35,7 @@ from starling._clusters.takeover.agents.comms import (
     first_of,
 )
 from starling._clusters.takeover.agents.loader import Loaded
+from starling._clusters.takeover.registration import stay_registered
 from starling._clusters.takeover.target import Settings
 
 _RETRY_SECONDS: Final = 0.5
@@ -71,8 +72,11 @@ class _Bridge:
         for service, descriptor in self._settings.listeners.items():
             forward = functools.partial(self._forward, service)
             servers.append(await asyncio.start_server(forward, sock=socket.socket(fileno=descriptor), limit=1 << 20))
-        await first_of(self._stay(), self._wait_for_client(reader))
+        order = await first_of(self._stay(), self._register(), self._wait_for_client(reader))
         await self._leave()
+        if order == b"terminate":
+            with contextlib.suppress(*CONNECTION_ERRORS):
+                await self._call({"op": "terminate"})
         # Open tunnels and uploads need no orderly end.
         os._exit(0)
 
@@ -81,13 +85,20 @@ class _Bridge:
         if not self._client.is_closing() and not self._client.transport.get_write_buffer_size():
             self._client.write(json.dumps(message).encode() + b"\n")
 
-    async def _wait_for_client(self, reader: asyncio.StreamReader) -> None:
+    async def _register(self) -> None:
+        while not self._has_answered:
+            await asyncio.sleep(0.05)
+        await stay_registered(self._route)
+
+    async def _wait_for_client(self, reader: asyncio.StreamReader) -> bytes | None:
+        """Returns the order with which the client closes, or `None` if it has died."""
         with contextlib.suppress(OSError):
-            if await reader.readline():
-                return
+            if order := await reader.readline():
+                return order.strip()
         deadline = time.monotonic() + _DRAIN_SECONDS
         while self._route.tunnels["scheduler"] and time.monotonic() < deadline:
             await asyncio.sleep(0.05)
+        return None
 
     async def _forward(self, service: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if self._is_connected:
@@ -154,6 +165,11 @@ class _Bridge:
         while not status["failure"]:
             self._secret = status["secret"]
             self._tell(status)
+            if status["ended"]:
+                # There is no takeover to leave, or to begin again.
+                self._is_connected = False
+                await comm.write(None)
+                await asyncio.Event().wait()
             if self._upload is not None and self._upload.done():
                 upload, self._upload = self._upload, None
                 upload.result()

@@ -18,7 +18,9 @@ from typing import Any, Final
 
 from starling import errors
 from starling._clusters.deploy.companion import Companion, find_binary
+from starling._clusters.takeover.status import TakeoverStatus
 from starling._clusters.takeover.target import Settings, Target, is_closed
+from starling._core import addresses, dataset_names
 from starling._core.background_warnings import show_warning
 from starling._core.session import Session
 from starling._diagnostics import stalls, versions
@@ -34,6 +36,7 @@ _OUTAGE_POLL_SECONDS: Final = 0.5
 _CONNECT_SECONDS_MAX: Final = 30.0
 _BRIDGE_SECONDS: Final = 60.0
 _EXIT_SECONDS: Final = 40.0
+_DATASETS_SECONDS: Final = 5.0
 _RESTART_SECONDS: Final = 0.5
 _WARNED_MAX: Final = 100
 _BOOTSTRAP: Final = """
@@ -60,7 +63,9 @@ class Takeover:
     def __init__(self, target: Target, name: str | None, timeout: float | None) -> None:
         self.target = target
         self.companion: Companion | None = None
-        self._status: dict[str, Any] = {}
+        self.terminates_scheduler = False
+        """True if closing should also shut down Dask's scheduler."""
+        self._status = TakeoverStatus()
         self._changed = threading.Condition()
         self._is_closed, self._pid = False, os.getpid()
         self._warned: set[str] = set()
@@ -93,7 +98,7 @@ class Takeover:
 
     @property
     def dashboard_token(self) -> str:
-        return str(self._status["dashboard_token"])
+        return self._status.dashboard_token
 
     def port_of(self, service: str) -> int:
         """The local port of the takeover's `scheduler` or `dashboard`."""
@@ -101,18 +106,19 @@ class Takeover:
 
     def _connect(self, name: str | None, timeout: float | None) -> None:
         # The bridge gets the time to report by itself that nobody answers.
-        is_admitted = self._wait_for("secret", lambda: "secret" in self._status, timeout and timeout + _BRIDGE_SECONDS)
-        if not is_admitted or not self._wait_for("chunks", lambda: self._status["is_ready"], timeout):
+        is_admitted = self._wait_for(lambda: self._status.secret, timeout and timeout + _BRIDGE_SECONDS)
+        if not is_admitted or not self._wait_for(lambda: self._status.is_ready, timeout):
             raise TimeoutError(
                 f"Starling's scheduler has not started in the Dask cluster after {timeout} s: see the log of Dask's"
             )
         options = [f"--join=127.0.0.1:{self.port_of('scheduler')}", f"--config={os.devnull}"]
         options.append(f"--reconnect-timeout={_RECONNECT_SECONDS}s")
         options += [f"--name={name}"] if name else []
-        companion = Companion(options, timeout, {"STARLING_SECRET": self._status["secret"]})
+        assert self._status.secret is not None
+        companion = Companion(options, timeout, {"STARLING_SECRET": self._status.secret})
         try:
-            self._wait_for("chunks", lambda: not self._status["pending"], timeout)
-            if (problems := self._status["problems"]) and not self._status["joined"] and not self._status["pending"]:
+            self._wait_for(lambda: not self._status.pending, timeout)
+            if (problems := self._status.problems) and not self._status.joined and not self._status.pending:
                 raise errors.StarlingError(f"no worker of the Dask cluster runs Starling: its node {problems[0]}")
         finally:
             self.companion = companion
@@ -124,25 +130,27 @@ class Takeover:
             companion.session, advice="call `scale` or `adapt` of the Dask cluster, unless it is starting some"
         )
 
-    def _wait_for(self, progress: str, condition: Callable[[], object], timeout: float | None) -> bool:
+    def _wait_for(self, condition: Callable[[], object], timeout: float | None) -> bool:
         """Waits for a condition on the status. False if it does not hold after `timeout` without progress."""
         with self._changed:
             while True:
-                if reason := self._status.get("no_dask"):
+                if reason := self._status.no_dask:
                     raise NotDaskError(f"no scheduler of Dask answers at {self.target.address}: {reason}")
-                if failure := self._status.get("failure"):
+                if failure := self._status.failure:
                     raise errors.StarlingError(failure)
+                if self._status.ended:
+                    raise errors.ClusterLost(_describe_end(self._status.ended))
                 if condition():
                     return True
-                before = self._status.get(progress)
+                before = self._status.chunks
                 if not self._changed.wait_for(
-                    lambda: self._has_failed() or condition() or self._status.get(progress) != before,  # noqa: B023
+                    lambda: self._has_failed() or condition() or self._status.chunks != before,  # noqa: B023
                     timeout,
                 ):
                     return False
 
     def _has_failed(self) -> bool:
-        return bool(self._status.get("no_dask") or self._status.get("failure"))
+        return bool(self._status.no_dask or self._status.failure or self._status.ended)
 
     def _start_bridge(self) -> None:
         self._socket, other_end = socket.socketpair()
@@ -170,10 +178,8 @@ class Takeover:
             code = self._process.wait()
             if self._is_closed:
                 return
-            if "secret" not in self._status:
-                failure = (
-                    self._status.get("failure") or f"the bridge to Dask's scheduler has ended with exit code {code}"
-                )
+            if self._status.secret is None:
+                failure = self._status.failure or f"the bridge to Dask's scheduler has ended with exit code {code}"
                 return self._update({"failure": failure})
             self._update({"is_ready": False})
             time.sleep(_RESTART_SECONDS)
@@ -181,15 +187,19 @@ class Takeover:
                 if self._is_closed:
                     return
                 self._socket.close()
-                self._settings = self._settings._replace(secret=self._status["secret"])
+                self._settings = self._settings._replace(secret=self._status.secret)
                 self._start_bridge()
 
     def _update(self, status: dict[str, Any]) -> None:
         with self._changed:
-            self._status = self._status | status
+            self._status = self._status._replace(**status)
+            if not self._is_closed:
+                addresses.dask_worker_names[self._settings.id] = self._status.worker_names
             self._changed.notify_all()
         if self.companion is not None:
             self._warn_of_problems()
+            if self._status.ended:
+                self.session.lose(_describe_end(self._status.ended))
 
     def _watch_outages(self) -> None:
         """Ends the session once the scheduler is not expected back."""
@@ -198,11 +208,11 @@ class Takeover:
         while not self._is_closed:
             time.sleep(_OUTAGE_POLL_SECONDS)
             status = self._status
-            seconds = 0 if status["is_ready"] or status["chunks"] != chunks else seconds + _OUTAGE_POLL_SECONDS
-            chunks, cause = status["chunks"], status["failure"] or "it does not answer"
+            seconds = 0 if status.is_ready or status.chunks != chunks else seconds + _OUTAGE_POLL_SECONDS
+            chunks, cause = status.chunks, status.failure or "it does not answer"
             lost = f"the scheduler in the Dask cluster at {self.target.address} is lost ({cause})"
-            if seconds and is_closed(self.target.cluster):
-                self._give_up("the Dask cluster was closed: create a new one, and a client for it")
+            if status.ended or (seconds and is_closed(self.target.cluster)):
+                self._give_up(_describe_end(status.ended or "shutdown"))
             elif seconds >= OUTAGE_SECONDS:
                 self._give_up(f"{lost}, and has not returned in {OUTAGE_SECONDS:.0f} s: create a new client")
             elif seconds == _OUTAGE_WARNING_SECONDS and not self._is_closed:
@@ -213,10 +223,21 @@ class Takeover:
         self.close()
 
     def _warn_of_problems(self) -> None:
-        for problem in self._status["problems"]:
+        for problem in self._status.problems:
             if problem not in self._warned and len(self._warned) < _WARNED_MAX:
                 self._warned.add(problem)
                 show_warning(f"a worker of the Dask cluster does not run Starling: its node {problem}")
+
+    def _warn_of_datasets(self) -> None:
+        """Tells the last client why the takeover goes on."""
+        if self._status.clients != 1 or not self._status.is_ready or self.terminates_scheduler:
+            return
+        with contextlib.suppress(OSError, errors.StarlingError):
+            if names := dataset_names.published(self.session.rpc("data_sets", _DATASETS_SECONDS)):
+                show_warning(
+                    f"Starling stays in the Dask cluster for the published data sets {names}: "
+                    "to end it, connect again and unpublish them"
+                )
 
     def close(self) -> None:
         """Leaves the takeover. After the last client, it returns when the Dask cluster is as it was."""
@@ -224,12 +245,15 @@ class Takeover:
             was_closed, self._is_closed = self._is_closed, True
         if was_closed or os.getpid() != self._pid:
             return
+        addresses.dask_worker_names.pop(self._settings.id, None)
+        order = b"terminate\n" if self.terminates_scheduler else b"leave\n"
         try:
             if self.companion is not None:
+                self._warn_of_datasets()
                 self.companion.close()
         finally:
             with contextlib.suppress(OSError):
-                self._socket.sendall(b"leave\n" if "secret" in self._status else b"")
+                self._socket.sendall(order if self._status.secret else b"")
                 self._socket.shutdown(socket.SHUT_WR)
             try:
                 self._process.wait(_EXIT_SECONDS)
@@ -237,3 +261,7 @@ class Takeover:
                 self._process.kill()
             for each in (self._socket, *self._listeners.values()):
                 each.close()
+
+
+def _describe_end(reason: str) -> str:
+    return f"the Dask cluster was closed ({reason}): create a new one, and a client for it"

@@ -58,11 +58,14 @@ class DaskCluster:
         """Closes the Dask cluster."""
         if self._manager is not None:
             return self._manager.close(*args, **options)
-        return self._target.dask_client.shutdown()
+        if self._target.dask_client is not None:
+            return self._target.dask_client.shutdown()
+        self._takeover.terminates_scheduler = True
+        return self._takeover.close()
 
     def __getattr__(self, name: str) -> Any:
         if name == "_manager" or self._manager is None:
-            raise AttributeError(f"{name!r} needs a cluster manager, and Dask's client has none")
+            raise AttributeError(f"{name!r} needs a cluster manager, and this client was given none")
         return getattr(self._manager, name)
 
     def __eq__(self, other: object) -> bool:

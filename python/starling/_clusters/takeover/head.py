@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from starling import errors
 from starling._clusters.deploy.companion import Companion
+from starling._core import dataset_names
 from starling._core.session import Session
 from starling._settings import config, nodes
 
@@ -139,7 +140,12 @@ class _Reporter:
             former = loads.get(worker["name"], {})
             loads[worker["name"]] = {name: value + former.get(name, 0) for name, value in load.items()}
             loads[worker["name"]]["is_surplus"] = worker["name"] in surplus and not former
-        return {**ask("demand", target_ms=self._target_ms), "finished": ask("task_stream")["end"], "nodes": loads}
+        return {
+            **ask("demand", target_ms=self._target_ms),
+            "finished": ask("task_stream")["end"],
+            "nodes": loads,
+            "has_datasets": bool(dataset_names.published(ask("data_sets"))),
+        }
 
     def _surplus(self) -> set[str]:
         """The names of the workers that the scheduler can spare. Only the dashboard has them."""

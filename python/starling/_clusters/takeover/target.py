@@ -39,6 +39,14 @@ def is_closed(source: object) -> bool:
     return getattr(status, "name", status) in ("closing", "closed")
 
 
+def has_distributed() -> bool:
+    """True if the real package is installed, which the bridge needs."""
+    loaded = sys.modules.get("distributed")
+    if loaded is not None and not hasattr(loaded, "__starling__"):
+        return True
+    return importlib.machinery.PathFinder.find_spec("distributed") is not None
+
+
 class Target(NamedTuple):
     """A scheduler that may be Dask's."""
 
@@ -64,7 +72,7 @@ class Target(NamedTuple):
         is_client = has_real and isinstance(given, real.Client)
         if not is_client and not hasattr(given, "scheduler_address"):
             return None
-        if not has_real and importlib.machinery.PathFinder.find_spec("distributed") is None:
+        if not has_distributed():
             return None
         source: Any = given
         address = getattr(source.scheduler, "address", None) if is_client else source.scheduler_address
@@ -88,6 +96,10 @@ class Target(NamedTuple):
         if address.startswith("tls://") and security is None and not has_certificates(Security()):
             return None
         return cls(address, security, source.cluster if is_client else source, source if is_client else None)
+
+    @property
+    def is_plain_address(self) -> bool:
+        return self.cluster is None and self.dask_client is None
 
     @property
     def may_be_starling(self) -> bool:

@@ -227,8 +227,8 @@ def test_a_scheduler_that_runs_no_functions_is_named(cluster: Any, monkeypatch: 
 def test_bad_arguments_start_nothing(cluster: Any) -> None:
     with pytest.raises(TypeError, match=r"n_workers: the cluster at tcp://.* is already running"):
         Client(cluster, n_workers=2)
-    with pytest.raises(starling.StarlingError, match=r"use `Client\(distributed\.Client\(address\)\)`"):
-        Client(cluster.scheduler_address, timeout=5)
+    with pytest.raises(starling.ClusterLost):
+        Client(cluster.scheduler_address, insecure=True, timeout=5)
     threads = distributed.LocalCluster(n_workers=0, processes=False, dashboard_address="127.0.0.1:0")
     with threads, pytest.raises(ValueError, match="has no port"):
         Client(threads)

@@ -71,6 +71,12 @@ async def install(release: Release, folder: str, fetch: Callable[[str, str], Awa
         raise TakeoverError(
             f"the client's program is for {release.platform}, and the cluster runs on {this_platform()}: {advice}"
         )
+    if os.statvfs(folder).f_flag & getattr(os, "ST_NOEXEC", 0):
+        mount = next(parent for parent in Path(folder).resolve().parents if parent.is_mount())
+        raise TakeoverError(
+            f"the client's program cannot run from {mount}, which is mounted noexec: set DASK_TEMPORARY_DIRECTORY in "
+            f"the cluster to a writable folder that allows programs, or {advice}"
+        )
     program, archive = os.path.join(folder, "starling"), os.path.join(folder, PACKAGE)
     await fetch(PROGRAM, program)
     if problem := await asyncio.to_thread(_why_not_runnable, program):

@@ -13,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import shutil
 import signal
 import socket
@@ -25,6 +26,10 @@ _KEEP_ALIVE_SECONDS: Final = 10.0
 _STOP_SECONDS: Final = 5.0
 _HAND_OVER_SECONDS: Final = 70.0
 _LOG_BYTES: Final = 1500
+_ROUTINE_LINE: Final = re.compile(
+    rb"memory limit \d|listening on /ip|worker \w+ is ready|standard input has ended|leaving, once|note: this minimal"
+)
+"""What each node prints when it starts or ends. The workers of a local cluster would show it in the user's terminal."""
 
 
 class _Agent:
@@ -79,7 +84,9 @@ class _Child:
 
     def _copy_log(self) -> None:
         assert self.process.stderr is not None
-        while data := os.read(self.process.stderr.fileno(), 1 << 16):
+        while data := self.process.stderr.readline(1 << 16):
+            if _ROUTINE_LINE.match(data):
+                continue
             self._log = (self._log + data)[-_LOG_BYTES:]
             with contextlib.suppress(OSError):
                 while data:

@@ -16,17 +16,11 @@ from typing import Any, Final, NamedTuple
 
 from starling._clusters.takeover.agents.comms import TakeoverError, spawn
 from starling._clusters.takeover.agents.installation import Installation
+from starling._clusters.takeover.agents.variables import inherited_variables
 
 _BOOTSTRAP: Final = "import sys;sys.path[:]=filter(None,sys.path);exec(eval(input()))"
 """Reads the keeper's source from standard input, so that no file exists before the process that removes it."""
 _LINE_BYTES_MAX: Final = 16 << 20
-_DASK_ONLY_VARIABLES: Final = {
-    # A client in a task would dial Dask's scheduler.
-    "DASK_SCHEDULER_ADDRESS": None,
-    # The nanny's default, which makes arrays slow to allocate. Starling's processes release memory by themselves.
-    "MALLOC_TRIM_THRESHOLD_": "65536",
-}
-"""The variables that a node does not inherit, each with the only value for which that holds."""
 
 
 class Exit(NamedTuple):
@@ -64,12 +58,7 @@ class NodeHost:
     async def run(self, command: list[str], variables: dict[str, str], on_line: Callable[[Any], None]) -> Exit:
         """Runs a process to its end, after :meth:`prepare`. `on_line` gets what it writes to its standard input."""
         assert self._keeper is not None
-        inherited = {
-            name: value
-            for name, value in os.environ.items()
-            if name not in _DASK_ONLY_VARIABLES or _DASK_ONLY_VARIABLES[name] not in (None, value)
-        }
-        self.tell(start=command, environment=inherited | variables)
+        self.tell(start=command, environment=inherited_variables() | variables)
         while message := await self._keeper.receive():
             if "exited" in message:
                 return Exit(message["exited"], message["log"])

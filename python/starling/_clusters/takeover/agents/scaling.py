@@ -16,7 +16,9 @@ from typing import Any, Final, NamedTuple
 
 from dask.utils import parse_timedelta
 
+from starling._clusters.takeover.agents.closing import has_gateway
 from starling._clusters.takeover.agents.comms import Changes, spawn
+from starling._clusters.takeover.agents.wrapping import replaced
 
 _HAND_OVER_SECONDS: Final = 240.0
 """How long a retiring node may finish its tasks. Kubernetes' operator abandons its request after 300 s."""
@@ -26,7 +28,8 @@ _GATEWAY_SECONDS: Final = 3.0
 _CLOSE_SECONDS: Final = 30.0
 """How long a worker whose node has left may take to close."""
 _ACTIVITY: Final = "starling-activity"
-_ABSENT: Final = object()
+_MEMORY_SHARE_MAX: Final = 0.6
+"""The share of the workers' memory in results above which Dask asks for twice as many workers."""
 
 
 class NodeLoad(NamedTuple):
@@ -48,6 +51,7 @@ class Load(NamedTuple):
     """A number that changes whenever a task finishes."""
     nodes: dict[str, NodeLoad]
     """By the name of Dask's worker."""
+    has_datasets: bool = False
 
     @property
     def is_busy(self) -> bool:
@@ -63,23 +67,13 @@ class Scaling:
         """By the name of a worker that is leaving: `retire` if its node should hand over, `stop` if no other stays, and
         `None` while it waits for the node of one that does."""
         self._retirements: dict[str, asyncio.Future[Any]] = {}
-        self._worker_threads: float | None = None
         self._originals: dict[str, Any] = {}
         self._undo = contextlib.ExitStack()
         for wrapper in (self.adaptive_target, self.workers_to_close, self.retire_workers):
             name = wrapper.__name__
             self._originals[name] = getattr(scheduler, name)
-            self._replace(vars(scheduler), name, wrapper)
-            self._replace(scheduler.handlers, name, wrapper)
-
-    def _replace(self, mapping: dict[str, Any], name: str, wrapper: object) -> None:
-        def restore(previous: object) -> None:
-            if mapping.get(name) is wrapper:
-                del mapping[name]
-                mapping.update({} if previous is _ABSENT else {name: previous})
-
-        self._undo.callback(restore, mapping.get(name, _ABSENT))
-        mapping[name] = wrapper
+            self._undo.enter_context(replaced(vars(scheduler), name, wrapper))
+            self._undo.enter_context(replaced(scheduler.handlers, name, wrapper))
 
     def close(self) -> None:
         self.load = Load(0, False, 0, {})
@@ -89,8 +83,6 @@ class Scaling:
         previous, self.load = self.load, load
         if load is None or previous is None or load.is_busy or load.finished != previous.finished:
             self.note_activity()
-        if workers := self._scheduler.workers.values():
-            self._worker_threads = sum(worker.nthreads for worker in workers) / len(workers)
         self._changes.notify()
 
     def note_activity(self) -> None:
@@ -112,9 +104,14 @@ class Scaling:
         target: int = self._originals["adaptive_target"](target_duration)
         if self.load is None:
             return target
-        # Until a worker has shown its size, one is enough.
-        workers = math.ceil(self.load.threads / (self._worker_threads or max(self.load.threads, 1)))
-        return max(target, workers, int(self.load.needs_worker))
+        workers = self._scheduler.workers.values()
+        # Without workers, Dask assumes one thread for each.
+        worker_threads = sum(worker.nthreads for worker in workers) / len(workers) if workers else 1
+        for_threads = math.ceil(self.load.threads / worker_threads)
+        nbytes = sum(holder.nbytes for holder in (*workers, *self.load.nodes.values()))
+        limit = sum(worker.memory_limit or 0 for worker in workers)
+        for_memory = 2 * len(workers) if nbytes > _MEMORY_SHARE_MAX * limit > 0 else 0
+        return max(target, for_threads, for_memory, int(self.load.needs_worker))
 
     def workers_to_close(
         self,
@@ -199,8 +196,7 @@ class Scaling:
         self._changes.notify()
         retirements = [self._retirements[worker.address] for worker in leaving]
         if retirements:
-            has_gateway = any(type(it).__name__ == "GatewayPlugin" for it in self._scheduler.plugins.values())
-            await asyncio.wait(retirements, timeout=_GATEWAY_SECONDS if has_gateway else None)
+            await asyncio.wait(retirements, timeout=_GATEWAY_SECONDS if has_gateway(self._scheduler) else None)
         return {address: info for it in retirements if it.done() for address, info in it.result().items()}
 
     async def _retire(self, worker: Any, finish: Callable[..., Any] | None) -> dict[str, Any]:

@@ -1,6 +1,6 @@
 """The agent in Dask's scheduler. It runs Starling's scheduler, and answers clients and the workers' agents.
 
-    waiting for a client --> starting --> running --> ending: no client, and no task
+    waiting for a client --> starting --> running --> ending: no client, no task, and no published data set
 
 Clients and workers poll. Each answer is the whole state that they need, so a lost connection loses nothing.
 """
@@ -12,14 +12,18 @@ import contextlib
 import json
 import pickle
 import secrets
+import socket
 import sys
 from collections.abc import Callable
 from typing import Any, Final
 
+import dask.config
+from dask.utils import parse_timedelta
 from distributed.comm import get_address_host
 from distributed.core import Status
 from distributed.diagnostics.plugin import SchedulerPlugin
 
+from starling._clusters.takeover.agents.closing import CloseWatcher
 from starling._clusters.takeover.agents.comms import (
     ANSWER_SECONDS,
     CONNECTION_ERRORS,
@@ -84,13 +88,16 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
         self._seconds_without_report = 0.0
         self._plugin_added: asyncio.Future[None] | None = None
         self._failure: str | None = None
-        self._target_duration = 5.0
+        self._end_reason: str | None = None
+        """Set when Dask's scheduler closes for good."""
+        self._target_duration = parse_timedelta(dask.config.get("distributed.adaptive.target-duration"))
         self._is_ending = self._is_closing = False
         self._listen_host = _listen_host(scheduler)
         self._host = NodeHost(sources["keeper"], getattr(scheduler, "local_directory", None), self._install)
         with contextlib.ExitStack() as undo:
             self._scaling = Scaling(scheduler, self._changes, self._set_target_duration)
             undo.callback(self._scaling.close)
+            self._close_watcher = CloseWatcher(scheduler, undo)
             undo.callback(mount(scheduler, lambda: self._ports.get("dashboard")))
             scheduler.add_plugin(self, name=HANDLER)
             undo.callback(scheduler.plugins.pop, HANDLER, None)
@@ -100,10 +107,19 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
         self._task = spawn(self._run())
 
     async def before_close(self) -> None:
-        """Called by Dask. The clients lose their connections first, and so wait for a scheduler that restarts."""
+        """Called by Dask. Unless the end is deliberate, the clients only lose their connections, and so wait for a
+        scheduler that restarts."""
+        self._end_reason = self._close_watcher.deliberate_reason()
+        if self._end_reason:
+            self._changes.notify()
+            await self._changes.until(lambda: not self._leases, _LEAVE_SECONDS)
         self._is_closing = True
         self._changes.notify()
         await asyncio.wait([self._task])
+
+    def add_worker(self, scheduler: Any, worker: str) -> None:
+        """Called by Dask. The clients should know the worker's address before their programs do."""
+        self._changes.notify()
 
     # The life of the takeover.
 
@@ -114,7 +130,7 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
             await self._end()
 
     async def _wait_until_unused(self) -> None:
-        while self._leases or self._may_have_tasks():
+        while self._leases or self._may_be_needed():
             # Leases count ticks and not time, so that a stall of this process expires none.
             await asyncio.sleep(_TICK_SECONDS)
             self._seconds_without_report += _TICK_SECONDS
@@ -129,12 +145,12 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
         self._leases.pop(client, None)
         self._reports_at_departure = self._reports
 
-    def _may_have_tasks(self) -> bool:
+    def _may_be_needed(self) -> bool:
         load = self._scaling.load
         if load is None or self._seconds_without_report > _REPORT_SECONDS:
             return False
         # The first report after a departure may have been taken before it.
-        return load.is_busy or self._reports < self._reports_at_departure + 2
+        return load.is_busy or load.has_datasets or self._reports < self._reports_at_departure + 2
 
     async def _end(self) -> None:
         self._is_ending = True
@@ -166,7 +182,6 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
         await self._changes.until(lambda: self._files)
         port = 0
         while True:
-            reports = self._reports
             try:
                 (program, packages), folder = await self._host.prepare()
                 command = [sys.executable, "-c", _HEAD, packages, folder, self._listen_host, str(port)]
@@ -180,9 +195,9 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
                 self._failure = problem
                 self._changes.notify()
                 await asyncio.Event().wait()
-            # Workers keep their results if it returns on the same port, but another process may have taken that.
-            port = self._ports["scheduler"] if self._reports > reports or "in use" not in problem else 0
             await asyncio.sleep(_RESTART_SECONDS)
+            # Workers keep their results if it returns on the same port, but another process may have taken that.
+            port = self._ports["scheduler"] if _is_free(self._listen_host, self._ports["scheduler"]) else 0
 
     async def _install(self, folder: str) -> Installation:
         files = self._files
@@ -269,6 +284,9 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
             self._leases[client] = hello["lease"]
             answer = await self._answer(comm, lambda: self._describe_for_client(release), answer)
             await asyncio.wait_for(comm.read(), hello["lease"])
+            if isinstance(answer, dict) and answer["ended"]:
+                self._remove_client(client)
+                self._changes.notify()
 
     def _why_refused(self, release: Release, secret: str | None) -> str | None:
         assert self._files is not None
@@ -280,11 +298,16 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
 
     def _describe_for_client(self, release: Release) -> dict[str, Any]:
         assert self._files is not None
-        load, names = self._scaling.load, {str(worker.name) for worker in self._scheduler.workers.values()}
-        problems = {it["name"]: it["problem"] for it in self._workers.values() if it["problem"]}
+        load = self._scaling.load
+        worker_names = {address: str(worker.name) for address, worker in self._scheduler.workers.items()}
+        names = set(worker_names.values())
+        problems = {report["name"]: report["problem"] for report in self._workers.values() if report["problem"]}
         joined = names & load.nodes.keys() if load else set()
         return {
             "failure": self._failure,
+            "ended": self._end_reason,
+            "clients": len(self._leases),
+            "worker_names": {address: name for address, name in worker_names.items() if name != address},
             "secret": self._secret,
             "dashboard_token": self._dashboard_token,
             "is_ready": load is not None,
@@ -330,6 +353,14 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
             "has_joined": name in nodes,
             "has_recipient": any(other != name and other not in orders for other in nodes),
         }
+
+
+def _is_free(host: str, port: int) -> bool:
+    try:
+        socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET).close()
+    except OSError:
+        return False
+    return True
 
 
 def _listen_host(scheduler: Any) -> str:

@@ -28,11 +28,13 @@ from starling._clusters.takeover.agents.comms import (
 from starling._clusters.takeover.agents.file_store import download
 from starling._clusters.takeover.agents.installation import Installation, Release, install
 from starling._clusters.takeover.agents.node_host import NodeHost
+from starling._clusters.takeover.agents.variables import VariableChanges
 
 _HEADROOM_BYTES: Final = 72 << 20
 """What a node needs above its limit, and its keeper."""
 _RETRY_SECONDS: Final = 1.0
 _RETRY_SECONDS_MAX: Final = 30.0
+_SETUP_POLL_SECONDS: Final = 0.05
 _DIAL_SECONDS: Final = 3.0
 _NANNY_SECONDS: Final = 3.0
 """How long a closing worker waits for its node. Its nanny kills it after 4 s, and the node then continues alone."""
@@ -108,6 +110,10 @@ class WorkerAgent(WorkerPlugin):  # type: ignore[misc]
                 await asyncio.sleep(_RETRY_SECONDS)
 
     async def _run_nodes(self) -> None:
+        # A new worker sets up all its plugins together, and its status is `running` meanwhile. Its heartbeats begin
+        # afterwards, with its tasks.
+        while not self._worker.periodic_callbacks["heartbeat"].is_running():
+            await asyncio.sleep(_SETUP_POLL_SECONDS)
         pause = _RETRY_SECONDS
         while True:
             await self._changes.until(lambda: self._status.get("order") == "run")
@@ -138,7 +144,9 @@ class WorkerAgent(WorkerPlugin):  # type: ignore[misc]
         port, join = self._status["port"], await self._scheduler_address()
         if self._status["order"] != "run":
             return
+        variable_changes = VariableChanges(folder)
         variables = {
+            "STARLING_HOST_VARIABLES": variable_changes.path,
             "STARLING_SECRET": self._status["secret"],
             "STARLING_PROGRAM": program,
             "STARLING_LOG": os.environ.get("STARLING_LOG", "warn"),
@@ -159,7 +167,8 @@ class WorkerAgent(WorkerPlugin):  # type: ignore[misc]
                 last, status = order, self._status
                 await self._changes.until(lambda: self._status is not status)  # noqa: B023
 
-        ended = await first_of(self._host.run(command, variables, lambda _: None), follow_orders())
+        node = self._host.run(command, variables, lambda _: None)
+        ended = await first_of(node, follow_orders(), variable_changes.follow(self._worker.handlers))
         if ended.code > 0 and not has_joined and self._status["order"] == "run":
             self._report(str(ended))
         elif self._status["order"] == "run":

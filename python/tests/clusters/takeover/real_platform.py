@@ -1,0 +1,187 @@
+"""What a platform and its tasks see of a takeover. `deploy/check/takeover platform` runs this."""
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+import time
+
+import cloudpickle
+import dask
+import distributed
+import pytest
+from dask_hosts import slowly_until
+from waiting import TIMEOUT_SECONDS
+
+import starling
+from starling import Client
+
+cloudpickle.register_pickle_by_value(sys.modules[__name__])
+
+
+class SlowLogin(distributed.WorkerPlugin):
+    def __init__(self, token, seconds=0):
+        self.token, self.seconds = token, seconds
+
+    async def setup(self, worker):
+        await asyncio.sleep(self.seconds)
+        os.environ["LOGIN_TOKEN"] = self.token
+
+
+def empty_cluster():
+    return distributed.LocalCluster(n_workers=0, threads_per_worker=1, dashboard_address="127.0.0.1:0")
+
+
+@pytest.fixture(scope="class")
+def cluster():
+    with empty_cluster() as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="class")
+def platform(cluster):
+    with distributed.Client(cluster, set_as_default=False) as client:
+        yield client
+
+
+@pytest.fixture(scope="class")
+def client(cluster):
+    with Client(cluster.scheduler_address, timeout=TIMEOUT_SECONDS, set_as_default=False) as client:
+        yield client
+
+
+def target_of(cluster):
+    return cluster.sync(cluster.scheduler_comm.adaptive_target)
+
+
+def our_clients(cluster):
+    return [name for name in list(cluster.scheduler.clients) if name.startswith("Client-starling-")]
+
+
+class TestOneTakeover:
+    """The tests build on each other."""
+
+    def test_the_scheduler_sees_a_client_with_heartbeats(self, client, cluster):
+        slowly_until(lambda: our_clients(cluster))
+        (name,) = our_clients(cluster)
+        first = cluster.scheduler.clients[name].last_seen
+        slowly_until(lambda: cluster.scheduler.clients[name].last_seen > first)
+
+    def test_a_backlog_without_workers_asks_for_as_many_as_in_dask(self, client, platform, cluster):
+        for submitter in (platform, client):
+            backlog = submitter.map(time.sleep, [60] * 200, pure=False)
+            slowly_until(lambda: target_of(cluster) == 20)
+            submitter.cancel(backlog)
+            slowly_until(lambda: target_of(cluster) == 0)
+
+    def test_tasks_wait_for_the_plugins_of_a_new_worker(self, client, platform, cluster, capfd):
+        platform.register_plugin(SlowLogin("first", seconds=8), name="login")
+        token = client.submit(os.getenv, "LOGIN_TOKEN", pure=False)
+        cluster.scale(1)
+        assert token.result(TIMEOUT_SECONDS) == "first"
+        assert capfd.readouterr() == ("", "")
+
+    def test_new_and_running_tasks_get_renewed_variables(self, client, platform):
+        def wait_for_logout():
+            starling.Event("waits").set()
+            while "LOGIN_TOKEN" in os.environ:
+                time.sleep(0.1)
+
+        platform.register_plugin(SlowLogin("second"), name="login")
+        assert client.submit(os.getenv, "LOGIN_TOKEN", pure=False).result() == "second"
+        running = client.submit(wait_for_logout)
+        assert starling.Event("waits", client=client).wait(TIMEOUT_SECONDS)
+        platform.run(lambda: os.environ.pop("LOGIN_TOKEN"))
+        running.result(TIMEOUT_SECONDS)
+
+    def test_the_address_of_dasks_worker_selects_its_node(self, client, cluster):
+        (address,) = cluster.scheduler.workers
+        assert client.submit(abs, -7, workers=[address]).result(TIMEOUT_SECONDS) == 7
+        assert client.scatter(8, workers=[address]).result(TIMEOUT_SECONDS) == 8
+        assert list(client.run(abs, -9, workers=[address]).values()) == [9]
+
+    def test_full_memory_asks_for_twice_the_workers(self, client, cluster, monkeypatch):
+        (worker,) = cluster.scheduler.workers.values()
+        monkeypatch.setattr(worker, "memory_limit", 10_000_000)
+        held = client.submit(os.urandom, 7_000_000)
+        slowly_until(lambda: target_of(cluster) == 2)
+        del held
+        slowly_until(lambda: target_of(cluster) < 2)
+
+    @pytest.mark.parametrize("own_setting", [None, "threads"])
+    def test_closing_clients_of_dask_leave_the_default_to_starling(self, client, cluster, own_setting):
+        def computes_on_starling():
+            return dask.delayed(os.getenv)("STARLING_HOST_VARIABLES").compute() is not None
+
+        with dask.config.set(scheduler=own_setting), distributed.Client(cluster) as earlier:
+            with Client(earlier, timeout=TIMEOUT_SECONDS):
+                with distributed.Client(cluster):
+                    assert not computes_on_starling()
+                assert computes_on_starling()
+                earlier.close()
+                assert computes_on_starling()
+                with dask.config.set(scheduler="sync"):
+                    assert not computes_on_starling()
+            assert dask.config.get("scheduler", None) == own_setting
+
+    def test_a_notebook_takes_the_address_from_the_environment(self, client, cluster):
+        code = """if True:
+            import starling
+            starling.as_distributed()
+            from dask.distributed import Client, as_completed, progress, wait
+            futures = Client().map(abs, [-1, -2])
+            progress(futures)
+            print("\\n", len(wait(futures).done), sum(future.result() for future in as_completed(futures)))
+        """
+        variables = {**os.environ, "DASK_SCHEDULER_ADDRESS": cluster.scheduler_address}
+        result = subprocess.run([sys.executable, "-c", code], env=variables, capture_output=True, text=True)
+        assert result.stdout.split()[-2:] == ["2", "3"]
+        assert "2 of 2 tasks" in result.stderr
+
+    def test_a_data_set_holds_the_takeover_and_is_no_activity(self, client, platform, cluster, tmp_path):
+        future = client.submit(os.urandom, 8)
+        value = future.result()
+        client.publish_dataset(sample=future)
+        time.sleep(1)
+        with pytest.warns(RuntimeWarning, match=r"published data sets \['sample'\]"):
+            client.close()
+        slowly_until(lambda: not our_clients(cluster))
+        slowly_until(lambda: time.time() - (platform.sync(platform.scheduler.check_idle) or time.time()) > 2)
+        (tmp_path / "scheduler.json").write_text(json.dumps({"address": cluster.scheduler_address}))
+        with Client(scheduler_file=tmp_path / "scheduler.json", timeout=TIMEOUT_SECONDS) as later:
+            assert later.get_dataset("sample").result() == value
+            later.unpublish_dataset("sample")
+        slowly_until(lambda: "starling" not in cluster.scheduler.handlers)
+
+
+def test_an_idle_timeout_fails_calls_with_its_reason():
+    with empty_cluster() as cluster, Client(cluster.scheduler_address, timeout=TIMEOUT_SECONDS) as client:
+        cluster.scheduler.idle_timeout = 0.5
+        slowly_until(lambda: cluster.scheduler.status.name == "closed")
+        with pytest.raises(starling.ClusterLost, match=r"was closed \(idle-timeout"):
+            client.submit(abs, -1).result(0)
+        cluster.scheduler_comm = None
+
+
+def test_a_shutdown_by_one_client_fails_the_job_of_another():
+    with empty_cluster() as cluster, Client(cluster.scheduler_address, timeout=TIMEOUT_SECONDS) as client:
+        job = client.submit(abs, -1)
+        Client(cluster.scheduler_address, timeout=TIMEOUT_SECONDS).shutdown()
+        with pytest.raises(starling.ClusterLost, match=r"was closed \(shutdown"):
+            job.result(TIMEOUT_SECONDS)
+        cluster.scheduler_comm = None
+
+
+def test_a_noexec_mount_is_named_and_the_setting_helps(tmp_path, monkeypatch):
+    # The scheduler runs in this process, and finds no installation of this version.
+    monkeypatch.setattr(starling, "__version__", "99.0")
+    mount = tmp_path / "mount"
+    mount.mkdir()
+    monkeypatch.setenv("HOME", str(mount))
+    monkeypatch.setattr("tempfile.tempdir", str(mount))
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "noexec", "none", mount], check=True)
+    with empty_cluster() as cluster, pytest.raises(starling.StarlingError, match=f"{mount}, which is mounted noexec"):
+        Client(cluster, timeout=TIMEOUT_SECONDS)
+    with dask.config.set(temporary_directory=str(tmp_path)), empty_cluster() as cluster:
+        Client(cluster, timeout=TIMEOUT_SECONDS).close()
