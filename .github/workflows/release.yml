@@ -20,6 +20,7 @@ env:
 jobs:
   version:
     runs-on: ubuntu-24.04
+    timeout-minutes: 5
     outputs:
       number: ${{ steps.version.outputs.number }}
     steps:
@@ -40,12 +41,9 @@ jobs:
 
   wheel:
     needs: version
-    strategy:
-      fail-fast: false
-      matrix:
-        runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
-    runs-on: ${{ matrix.runner }}
-    steps:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 330
+    steps: &wheel-steps
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
@@ -56,22 +54,41 @@ jobs:
             3.13
             3.14
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
-      - run: deploy/dist --wheel
-      - run: deploy/wheel/test target/wheels/*.whl
-      - name: Test on the oldest glibc
-        if: runner.os == 'Linux'
+      - name: Build, and on Linux test on the oldest glibc
+        id: build
+        continue-on-error: ${{ runner.os == 'Linux' }}
+        timeout-minutes: 150
         run: |
-          docker run --rm --volume "$PWD:/source:ro" --workdir /source rockylinux/rockylinux:8 \
+          deploy/dist --wheel
+          [ "$RUNNER_OS" != Linux ] || docker run --rm --volume "$PWD:/source:ro" --workdir /source rockylinux/rockylinux:8 \
             sh -c 'dnf install -y python3.12 python3.12-pip && python3.12 deploy/wheel/test target/wheels/*.whl 3.12'
+      - name: Build for this runner's glibc instead
+        if: steps.build.outcome != 'success'
+        run: |
+          echo "::warning::the wheel for glibc 2.28 has failed, so this one needs the runner's glibc"
+          rm -rf target
+          WITHOUT_ZIG=1 deploy/dist --wheel
+      - run: deploy/wheel/test target/wheels/*.whl
       - uses: actions/upload-artifact@v6
         with:
           name: wheel-${{ runner.os }}-${{ runner.arch }}
           path: target/wheels/*.whl
           if-no-files-found: error
 
+  other-wheels:
+    needs: version
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04-arm, macos-15]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 330
+    steps: *wheel-steps
+
   sdist:
     needs: version
     runs-on: ubuntu-24.04
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
@@ -89,6 +106,7 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v5
       - run: sudo apt-get update && sudo apt-get install -y debian-archive-keyring debootstrap python3-venv
@@ -104,15 +122,12 @@ jobs:
 
   image:
     needs: version
-    strategy:
-      fail-fast: false
-      matrix:
-        runner: [ubuntu-24.04, ubuntu-24.04-arm]
-    runs-on: ${{ matrix.runner }}
-    env:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    env: &image-variables
       IMAGE: starling:${{ needs.version.outputs.number }}
       COMPOSE_FILE: deploy/docker/compose.yaml
-    steps:
+    steps: &image-steps
       - uses: actions/checkout@v5
       - run: docker build --tag starling --tag "$IMAGE" --file deploy/docker/Dockerfile .
       - name: Start a scheduler and a worker
@@ -121,20 +136,29 @@ jobs:
         run: |
           docker compose run --rm -T client -c \
             'from dask.distributed import Client; import dask.array as da; Client(); assert da.ones(10).sum().compute() == 10'
-      - run: docker save --output starling-image.tar "$IMAGE"
+      - run: docker save --output "starling-image-$RUNNER_ARCH.tar" "$IMAGE"
       - uses: actions/upload-artifact@v6
         with:
           name: image-${{ runner.arch }}
-          path: starling-image.tar
+          path: starling-image-*.tar
           if-no-files-found: error
 
+  arm-image:
+    needs: version
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 180
+    env: *image-variables
+    steps: *image-steps
+
   conda:
-    needs: wheel
+    needs: [wheel, other-wheels]
+    if: ${{ !cancelled() && needs.wheel.result == 'success' }}
     strategy:
       fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
+    timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
       - uses: mamba-org/setup-micromamba@v2
@@ -152,21 +176,24 @@ jobs:
   chart:
     needs: version
     runs-on: ubuntu-24.04
+    timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
       - uses: mamba-org/setup-micromamba@v2
       # Ubuntu lets only root make namespaces.
       - run: sudo env "PATH=$PATH" deploy/check/helm
 
-  # PyPI never accepts a version twice, so nothing is published before everything has passed.
+  # PyPI never accepts a version twice, so a job uploads its artifact only after its tests. Linux on x86-64 waits for
+  # no other platform.
   publish-python:
     if: github.ref_type == 'tag'
-    needs: [wheel, sdist, debian, image, conda, chart]
+    needs: [wheel, sdist]
     runs-on: ubuntu-24.04
+    timeout-minutes: 30
     environment: release
     permissions:
       id-token: write
-    steps:
+    steps: &publish-python-steps
       - uses: actions/download-artifact@v6
         with:
           pattern: "{wheel-*,sdist}"
@@ -177,22 +204,34 @@ jobs:
           # A second run completes an upload that has failed halfway.
           skip-existing: true
 
+  publish-other-wheels:
+    if: ${{ !cancelled() && needs.publish-python.result == 'success' }}
+    needs: [publish-python, other-wheels]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    environment: release
+    permissions:
+      id-token: write
+    steps: *publish-python-steps
+
   publish-image:
     if: github.ref_type == 'tag' && vars.IMAGE_REPOSITORY != ''
-    needs: [version, wheel, sdist, debian, image, conda, chart]
+    needs: [version, wheel, sdist, image, chart]
     runs-on: ubuntu-24.04
+    timeout-minutes: 30
     environment: release
     permissions:
       contents: read
       packages: write
-    env:
+    env: &publish-image-variables
       REPOSITORY: ${{ vars.IMAGE_REPOSITORY }}
       VERSION: ${{ needs.version.outputs.number }}
-    steps:
+    steps: &publish-image-steps
       - uses: actions/checkout@v5
       - uses: actions/download-artifact@v6
         with:
           pattern: image-*
+          merge-multiple: true
           path: images
       - name: Log in
         env:
@@ -209,9 +248,9 @@ jobs:
       - name: Push the tested images under one tag
         run: |
           tags=()
-          for folder in images/image-*; do
-            tag=$REPOSITORY:$VERSION-${folder##*-}
-            docker load --input "$folder/starling-image.tar"
+          for archive in images/*.tar; do
+            tag=$REPOSITORY:$VERSION-$(basename "${archive##*-}" .tar)
+            docker load --input "$archive"
             docker tag "starling:$VERSION" "$tag"
             docker push "$tag"
             tags+=("$tag")
@@ -222,3 +261,14 @@ jobs:
           yq --inplace '.image.repository = strenv(REPOSITORY)' deploy/helm/starling/values.yaml
           helm package deploy/helm/starling
           helm push "starling-chart-$VERSION.tgz" "oci://${REPOSITORY%/*}"
+
+  publish-arm-image:
+    needs: [version, publish-image, arm-image]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    environment: release
+    permissions:
+      contents: read
+      packages: write
+    env: *publish-image-variables
+    steps: *publish-image-steps

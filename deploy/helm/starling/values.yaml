@@ -10,6 +10,13 @@ image:
 # Give it if you only render the chart, as Argo CD does, because each rendering would make another.
 existingSecret: ""
 
+# The user and group of all containers, such as the owner of mounted data. Kubernetes gives writable volumes of
+# some types to that group, so mount shared data with readOnly, or name the group that it has.
+userId: 8786
+groupId: 8786
+# Further labels of all pods.
+podLabels: {}
+
 scheduler:
   # 1, or 3 to survive the loss of one. It cannot change after the installation.
   replicas: 3
@@ -33,6 +40,10 @@ worker:
   # Further options of the node, such as `--devices=auto`.
   extraArgs: []
   env: []
+  envFrom: []
+  # Further volumes and their mounts, as in a pod. The names configuration, secret, ticket and tmp are taken.
+  volumes: []
+  volumeMounts: []
   serviceAccountName: ""
   nodeSelector: {}
   tolerations: []

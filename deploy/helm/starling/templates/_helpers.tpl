@@ -3,6 +3,13 @@ app.kubernetes.io/name: starling
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
+{{- define "starling.podLabels" -}}
+{{ include "starling.labels" . }}
+{{- range $name, $value := .Values.podLabels }}
+{{ quote $name }}: {{ quote $value }}
+{{- end }}
+{{- end }}
+
 {{- define "starling.secretName" -}}
 {{ .Values.existingSecret | default .Release.Name | quote }}
 {{- end }}
@@ -21,9 +28,9 @@ automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
-  runAsUser: 8786
-  runAsGroup: 8786
-  fsGroup: 8786
+  runAsUser: {{ .Values.userId | default 8786 | int64 }}
+  runAsGroup: {{ .Values.groupId | default 8786 | int64 }}
+  fsGroup: {{ .Values.groupId | default 8786 | int64 }}
   seccompProfile: {type: RuntimeDefault}
 {{- with .Values.image.pullSecrets }}
 imagePullSecrets:

@@ -30,7 +30,7 @@ spec:
       app.kubernetes.io/component: scheduler
   template:
     metadata:
-      labels: {{- include "starling.labels" . | nindent 8 }}
+      labels: {{- include "starling.podLabels" . | nindent 8 }}
         app.kubernetes.io/component: scheduler
     spec:
       {{- include "starling.pod" . | nindent 6 }}

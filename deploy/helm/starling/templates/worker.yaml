@@ -13,7 +13,7 @@ spec:
       app.kubernetes.io/component: worker
   template:
     metadata:
-      labels: {{- include "starling.labels" . | nindent 8 }}
+      labels: {{- include "starling.podLabels" . | nindent 8 }}
         app.kubernetes.io/component: worker
     spec:
       {{- include "starling.pod" . | nindent 6 }}
@@ -55,6 +55,7 @@ spec:
             - {{ quote . }}
             {{- end }}
           env: {{ toJson .Values.worker.env }}
+          envFrom: {{ toJson .Values.worker.envFrom }}
           ports: [{name: node, containerPort: 8786}]
           readinessProbe:
             tcpSocket: {port: node}
@@ -65,6 +66,9 @@ spec:
             - {name: configuration, mountPath: /etc/starling, readOnly: true}
             - {name: ticket, mountPath: /run/secrets/starling, readOnly: true}
             - {name: tmp, mountPath: /tmp}
+            {{- range .Values.worker.volumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
         - name: configuration
           configMap: {name: {{ .Release.Name }}}
@@ -74,3 +78,6 @@ spec:
           emptyDir: {medium: Memory}
         - name: tmp
           emptyDir: {}
+        {{- range .Values.worker.volumes }}
+        - {{ toJson . }}
+        {{- end }}
