@@ -126,9 +126,11 @@ class _Reporter:
         def ask(method: str, **details: Any) -> Any:
             return self._session.rpc(method, _REQUEST_SECONDS, **details)
 
+        # In this order, the results of a worker that has just left show at those that took them.
+        workers = ask("workers")
         metrics, surplus = ask("metrics", workers=None), self._surplus()
         loads: dict[str, dict[str, Any]] = {}
-        for worker in ask("workers"):
+        for worker in workers:
             figures = metrics.get(worker["id"], {})
             load = {
                 "tasks": figures.get("processing", 0),

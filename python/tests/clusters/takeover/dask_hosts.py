@@ -127,19 +127,20 @@ class DaskHosts:
         )
 
     def start_worker(self, host: str, *options: str, is_firewalled: bool = False, **variables: str) -> None:
-        """Starts a worker, on a new host or again. A firewalled one reaches only Dask's port of the scheduler."""
+        """Starts a worker, on a new host or again. A firewalled one has only Dask's fixed ports, both ways."""
         if host not in self.hosts:
             self._add_host(host)
             address = f"198.51.100.{len(self.hosts)}"
             ip(
                 f"link add {host} type veth peer name eth0 netns {host}",
                 f"link set {host} master inside up",
-                # The scheduler must be able to dial the worker.
-                *([f"rule add priority 15 to {address} ipproto tcp dport 9000 lookup main"] * is_firewalled),
-                *([f"rule add priority 20 to {address} blackhole"] * is_firewalled),
                 host="scheduler",
             )
             ip(f"address add {address}/24 dev eth0", "link set eth0 up", host=host)
+            if is_firewalled:
+                allowed = ("dport 8786", "dport 9000", "sport 9000")
+                ip(*(f"rule add priority 10 ipproto tcp {port} lookup main" for port in allowed), host=host)
+                ip("rule add priority 20 ipproto tcp to 198.51.100.0/24 blackhole", host=host)
         defaults = [f"--name={host}", "--nthreads=1", "--worker-port=9000", "--no-dashboard"]
         self._start(host, "dask_worker", "tls://198.51.100.1:8786", *defaults, *options, **variables)
 

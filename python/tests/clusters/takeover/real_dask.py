@@ -116,6 +116,11 @@ class TestBareHosts:
         # The log also has the source of the agent.
         assert hosts.logs().count("DEBUG - A client uploads") == 2, "the program and the package are each sent once"
 
+    def test_results_move_between_workers_whose_ports_are_fixed(self, client: Client) -> None:
+        there = client.submit(bytes, 2_000_000, workers=["first"])
+        back = client.submit(lambda data: data * 2, there, workers=["second"])
+        assert client.submit(len, back, workers=["first"]).result(TIMEOUT_SECONDS) == 4_000_000
+
     def test_a_second_client_shares_the_takeover(self, client: Client, hosts: DaskHosts) -> None:
         client.publish_dataset(answer=client.submit(abs, -42))
         with Client(client.cluster, set_as_default=False) as second:
