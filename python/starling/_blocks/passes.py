@@ -17,11 +17,12 @@ register_with_numpy(lambda: importlib.import_module("starling._blocks.rules"))
 
 def rewrite_blocks(graph: TaskGraph, target: Target) -> None:
     """Fuses the tasks of arrays, and lets their workers apply the rules."""
-    if graph.block_bytes and not settings.why_not_applied(graph.block_bytes, len(graph.nodes)):
+    if graph.block_bytes and not settings.why_not_applied(graph.block_bytes):
+        from starling._blocks.graph.forms import Compiler
         from starling._blocks.graph.planning import plan_fusion
         from starling._blocks.graph.rewriting import Rewriter
 
-        fusible = () if graph.saver.observes_tasks else fusible_keys(graph, target)
-        plan = plan_fusion(graph, fusible, target.expected_threads)
+        fusible = set() if graph.saver.observes_tasks else fusible_keys(graph, target)
+        plan = plan_fusion(graph, fusible, Compiler())
         compares = read_settings().mode is Mode.COMPARE
         Rewriter(graph, plan, settings.elements_min(), compares).rewrite()

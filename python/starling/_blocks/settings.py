@@ -8,19 +8,17 @@ from starling._dask_compat import block_functions
 from starling._settings.native import Mode, read_settings
 
 _BLOCK_BYTES_MIN: Final = 128 * 1024
-_BYTES_PER_TASK: Final = 16
-"""The client spends time on each task, so a graph with more tasks needs larger blocks: 1 MiB for 65,536 tasks."""
 _ELEMENTS_MIN: Final = 16 * 1024
 """For a smaller array, a rule takes longer than NumPy."""
 
 
-def why_not_applied(block_bytes: int, task_count: int) -> str | None:
+def why_not_applied(block_bytes: int) -> str | None:
     """A reason if a graph with blocks of up to this size stays as it is."""
     if read_settings().mode is Mode.OFF:
         return "starling.native is off"
     if not block_bytes:
         return "the blocks are not NumPy's, or have unknown sizes"
-    if elements_min() > 1 and block_bytes < max(_BLOCK_BYTES_MIN, _BYTES_PER_TASK * task_count):
+    if elements_min() > 1 and block_bytes < _BLOCK_BYTES_MIN:
         return "the blocks are too small to gain: choose larger chunks"
     return block_functions.why_unknown("numpy") or block_functions.why_unknown("dask")
 

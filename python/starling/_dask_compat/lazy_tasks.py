@@ -12,7 +12,7 @@ import operator
 import sys
 from collections.abc import Callable, Mapping
 from numbers import Integral
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 from dask._task_spec import GraphNode, Task, convert_legacy_graph
 from dask.optimization import default_fused_keys_renamer
@@ -42,16 +42,42 @@ TASK_CLASSES: Final = (Task, LazyTask)
 """The nodes that compute something, unlike aliases and data."""
 
 
+class TaskLayer(Protocol):
+    """What the tasks with one pattern share."""
+
+    @property
+    def function(self) -> Any:
+        """That of the expanded tasks."""
+
+    @property
+    def pattern(self) -> Pattern | None: ...
+
+    def variables(self, key: Any) -> tuple[Any, ...]:
+        """The values of the pattern's variables for a block."""
+
+    def expand(self, key: Any, dependencies: Any) -> GraphNode: ...
+
+
 class LayerTask(LazyTask):
     """A task that follows the pattern of its layer. Its dependencies are the pattern's inputs, in their order."""
 
     __slots__ = ("layer",)
 
-    def __init__(self, key: Any, dependencies: Any, layer: BlockwiseLayer | ReductionLayer) -> None:
+    def __init__(self, key: Any, dependencies: Any, layer: TaskLayer) -> None:
         self.key, self._dependencies, self.layer = key, dependencies, layer  # type: ignore[misc]
 
     def expand(self) -> GraphNode:
         return self.layer.expand(self.key, self._dependencies)
+
+    def literals(self) -> list[Any]:
+        """Those of the pattern, with this task's variables."""
+        pattern = self.layer.pattern
+        assert pattern is not None
+        literals = pattern.example.literals.copy()
+        if pattern.variables:
+            for at, value in zip(pattern.variables, self.layer.variables(self.key), strict=True):
+                literals[at] = value
+        return literals
 
 
 class ChainTask(LazyTask):
@@ -97,6 +123,10 @@ class _Variable:
 
     def __init__(self, source: Any, index: tuple[Any, ...], default: object = None) -> None:
         self.source, self.index = source, index
+
+
+def _is_slices(literal: object) -> bool:
+    return type(literal) is _Variable and type(literal.source).__name__ == "ArraySliceDep"
 
 
 class _VariableSource(NamedTuple):
@@ -178,6 +208,25 @@ class BlockwiseLayer:
         """The values of the pattern's variables for a block."""
         items = key + self._constants
         return tuple([source.get(index := get(items), index) for source, get in self._variables])
+
+    def unique_variables(self) -> set[int]:
+        """The indices of the pattern's literals that are other slices for each block."""
+        assert self.pattern is not None
+        long_axes = {axis for axis, length in enumerate(self._shape) if length > 1}
+        unique = set()
+        for at, literal in enumerate(self.pattern.example.literals):
+            if _is_slices(literal) and long_axes <= {item.number for item in literal.index if type(item) is _Axis}:
+                unique.add(at)
+        return unique
+
+    def widest_literals(self) -> list[Any]:
+        """The pattern's literals, with slices as long as those of any block."""
+        assert self.pattern is not None
+        literals = self.pattern.example.literals.copy()
+        for at, literal in enumerate(literals):
+            if _is_slices(literal):
+                literals[at] = tuple(slice(0, max(lengths)) for lengths in literal.source.chunks)
+        return literals
 
     def expand(self, key: tuple[Any, ...], dependencies: object = None) -> GraphNode:
         layer = copy.copy(self._layer)

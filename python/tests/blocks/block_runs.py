@@ -25,6 +25,7 @@ from starling._core import kernel_library
 from starling._dask_compat import graphs
 from starling._dask_compat.block_functions import helper_of
 from starling._dask_compat.known_functions import UFUNC, Access, Check, all_records, find_function
+from starling._dask_compat.lazy_tasks import LazyTask
 from starling._dask_compat.releases import version_of
 from starling._graph import culling, order, splitting
 from starling._graph.graph import TaskGraph
@@ -49,8 +50,9 @@ def load_kernels():
     if kernel_library.descriptor < 0:
         with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
             library = client.submit(read).result()
-        kernel_library.receive(_os.create_shared_file())
-        os.write(kernel_library.descriptor, library)
+        file = _os.create_shared_file()
+        os.write(file, library)
+        kernel_library.receive(file)
 
 
 @contextlib.contextmanager
@@ -100,6 +102,7 @@ def rewrite(expression, keys, has_separate_outcomes=False):
     for run in culling.cull_tasks, *added.before_splitting, splitting.split_outputs, *added.after_splitting:
         run(graph, _TARGET)
     order.order_tasks(graph, _TARGET)
+    graph.nodes = {key: node.expand() if isinstance(node, LazyTask) else node for key, node in graph.nodes.items()}
     return graph, lowered.keys
 
 

@@ -174,7 +174,7 @@ def test_tasks_have_one_number_only_if_the_same_futures_need_them():
             for source in inputs[key]:
                 needed_by[source] |= needed_by[key]
         futures_by_number = {}
-        for key, number in number_outcomes(inputs, futures).items():
+        for key, number in enumerate(number_outcomes(list(inputs.values()), list(inputs), futures)):
             assert futures_by_number.setdefault(number, needed_by[key]) == needed_by[key]
 
 

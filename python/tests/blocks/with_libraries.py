@@ -355,21 +355,6 @@ def test_a_task_requests_its_next_chunks_ahead_up_to_a_bound(tmp_path, monkeypat
     assert max(in_flight) == min(fetching._AHEAD_MAX + 1, zarr.config.get("async.concurrency"))
 
 
-@pytest.mark.parametrize("is_written", [False, True])
-@pytest.mark.parametrize(("kind", "programs"), [("obstore", 17), ("local", 67)])
-def test_the_last_tasks_of_a_job_read_from_an_object_store_in_batches(kind, programs, is_written, tmp_path):
-    values = np.arange(67 * 50, dtype="f4").reshape(67, 50)
-    store, _ = open_store(kind, tmp_path / "x")
-    xr.Dataset({"v": (("t", "x"), values)}).to_zarr(store, encoding={"v": {"chunks": (1, 50)}}, consolidated=False)
-    result = 2 * xr.open_zarr(store, consolidated=False).v + 1
-    if is_written:
-        compute(result.to_zarr(tmp_path / "y", compute=False, consolidated=False))
-    actual = zarr.open_array(tmp_path / "y/v")[:] if is_written else compute(result)[0]
-    np.testing.assert_array_equal(actual, 2 * values + 1)
-    # A task has at most one write.
-    assert len(get.last.native) == (67 if is_written else programs)
-
-
 @pytest.mark.parametrize("faults", [["stall"], ["stall", "stall"], ["stall", "raise"]], ids=" ".join)
 def test_a_request_that_stalls_is_repeated_and_then_cancelled(faults, tmp_path, monkeypatch):
     array = zarr.create_array(open_store("obstore", tmp_path / "x")[0], shape=(80, 50), chunks=(10, 50), dtype="f4")

@@ -15,6 +15,7 @@ from starling._blocks import settings
 from starling._blocks.engine.lazy import Lazy
 from starling._blocks.explain.stand_ins import UNKNOWN, PersistedBlocks, stand_in_for
 from starling._blocks.explain.trials import Finding, Trials, Verdict
+from starling._blocks.graph.forms import Compiler
 from starling._blocks.graph.ordering import order_region
 from starling._blocks.graph.planning import FusionPlan, plan_fusion
 from starling._dask_compat import graphs
@@ -30,17 +31,18 @@ def explain(collections: Sequence[Any]) -> str:
     graph = TaskGraph(lowered.graph, dict.fromkeys(flatten([lowered.keys])), block_bytes=lowered.block_bytes)
     graph.nodes = needed_nodes(graph)
     graph.outputs = set(map(graph.resolve, graph.wanted))
-    reason = settings.why_not_applied(lowered.block_bytes, len(graph.nodes))
+    reason = settings.why_not_applied(lowered.block_bytes)
     if reason:
         return f"Python: everything\n  reason: {reason}"
-    fusible = {key for key in graph.nodes if type(key) is tuple} if is_fusion_active() else ()
-    plan = plan_fusion(graph, fusible, count_threads=None)
+    fusible = {key for key in graph.nodes if type(key) is tuple} if is_fusion_active() else set()
+    plan = plan_fusion(graph, fusible, Compiler())
     # Zeros cause warnings that the real blocks would not.
     with warnings.catch_warnings(), np.errstate(all="ignore"):
         warnings.simplefilter("ignore")
         findings = _try_tasks(graph, plan, PersistedBlocks(collections))
-    given_count = len(plan.steps) - len(plan.hoisted)
-    fused_count = len(plan.steps) - len(plan.region_of) + len(plan.regions)
+    step_count = len(plan.table) - plan.table.forms.count(None)
+    given_count = step_count - plan.hoisted_count
+    fused_count = step_count - int(plan.is_merged.sum()) + len(plan.regions)
     return "\n".join([f"{given_count:,} tasks of blocks run as {fused_count:,}", *_format(findings)])
 
 
@@ -54,21 +56,22 @@ def _try_tasks(graph: TaskGraph, plan: FusionPlan, persisted: PersistedBlocks) -
             results[key] = stand_in_for(node.value) if isinstance(node, graphs.DataNode) else persisted.stand_in(key)
         return results[key]
 
+    table = plan.table
     # Depth first, so that the later layers are reached before the limit on trials.
-    outputs = [key for key in plan.inputs if key in graph.outputs]
-    for key in order_region(list(plan.inputs), plan.inputs, outputs):
-        step = plan.steps.get(key)
+    for task in order_region(table.sources, table.wanted):
+        key = table.keys[task]
+        form = table.forms[task]
         if isinstance(unwrap_copy(graph.nodes.get(key)), graphs.DataNode):
             continue
-        if step is None:
+        if form is None:
             results[key] = _pass_pieces(graph, key, value_of)
             continue
-        registers = [*map(value_of, step.inputs), *step.literals]
-        for call in step.code.calls:
-            registers.append(trials.judge(call, registers, plan.is_program(key)))
-        result = registers[step.code.results[0]]
+        registers = [*map(value_of, map(table.key_of, table.inputs[task])), *table.literals_of(task)]
+        for call in form.code.calls:
+            registers.append(trials.judge(call, registers, bool(plan.is_program[task])))
+        result = registers[form.code.results[0]]
         # A block is computed when it leaves its task.
-        results[key] = stand_in_for(result) if type(result) is Lazy and key in plan.readers else result
+        results[key] = stand_in_for(result) if type(result) is Lazy and plan.is_exported[task] else result
     return trials.findings
 
 

@@ -1,21 +1,18 @@
-"""A task as code, which it shares with the other tasks of its layer, and the values that are its own."""
+"""A task as code, which it shares with the other tasks of its layer."""
 
 from __future__ import annotations
 
 import dataclasses
 import functools
+import itertools
 from collections import defaultdict
-from collections.abc import Collection, Hashable, Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import NamedTuple
 
 from starling._blocks.graph.purity import is_known_call, parts_of
 from starling._blocks.program import UNKNOWN_USES, Call
-from starling._dask_compat.flat_tasks import FlatTask, Kind, Structure, flatten_task
-from starling._dask_compat.graphs import Task
+from starling._dask_compat.flat_tasks import Kind, Structure
 from starling._dask_compat.known_functions import Access, Role, record_of
-from starling._dask_compat.lazy_tasks import ChainTask, LayerTask
-from starling._dask_compat.lowered import unwrap_copy
-from starling._graph.graph import Key, TaskGraph
 
 
 class Instruction(NamedTuple):
@@ -61,6 +58,10 @@ class Code:
         return any(instruction.role is Role.COMBINES_PARTIALS for instruction in self.instructions)
 
     @functools.cached_property
+    def generated_blocks(self) -> int:
+        return sum(instruction.role is Role.GENERATES_BLOCK for instruction in self.instructions)
+
+    @functools.cached_property
     def reads(self) -> list[Instruction]:
         return [instruction for instruction in self.instructions if instruction.role is Role.READS_BLOCK]
 
@@ -101,85 +102,20 @@ class Extract(NamedTuple):
     inputs: list[int]
     literals: list[int]
 
-    def bind(self, values: Mapping[int, object]) -> Step:
-        inputs = [values[register] for register in self.inputs]
-        return Step(self.code, inputs, [values[register] for register in self.literals])
-
 
 def _renumber(instruction: Instruction, numbers: Mapping[int, int] | Sequence[int]) -> Instruction:
     return instruction._replace(operands=tuple(numbers[at] for at in instruction.operands))
 
 
-class Step(NamedTuple):
-    code: Code
-    inputs: Sequence[Key]
-    """The keys of other tasks."""
-    literals: Sequence[object]
-
-    def known_values(self, graph: TaskGraph) -> list[object]:
-        """The value of each register, or `None` if it is computed."""
-        inputs = [getattr(unwrap_copy(graph.nodes.get(key)), "value", None) for key in self.inputs]
-        return [*inputs, *self.literals, *[None] * len(self.code.instructions)]
-
-
-class _Wired(NamedTuple):
-    """One of the steps that are joined."""
+class Wired(NamedTuple):
+    """One of the codes that are joined."""
 
     code: Code
     sources: tuple[int, ...]
-    """For each input: its number among those of the whole, or the complement of the number of an earlier step."""
+    """For each input, the number of the code that computes it. The numbers of the whole's inputs follow those."""
 
 
-class Compiler:
-    """Turns nodes into steps, and joins steps. Each distinct code is built once."""
-
-    def __init__(self) -> None:
-        self._codes: dict[Hashable, Code] = {}
-        # The functions whose ids are in the keys of `_codes`.
-        self._functions: list[Any] = []
-
-    def compile(self, node: Any) -> Step | None:
-        """`None` if the node is of an unknown form, or takes a future."""
-        if type(inner := unwrap_copy(node)) is Task:
-            node = inner
-        if type(node) is ChainTask and not node.merges_slices():
-            steps = {task.key: step for task in node.tasks if (step := self.compile(task))}
-            return self.join(steps, [node.tasks[-1].key]) if len(steps) == len(node.tasks) else None
-        if type(node) is LayerTask and (pattern := node.layer.pattern) is not None:
-            literals = list(pattern.example.literals)
-            for at, value in zip(pattern.variables, node.layer.variables(node.key), strict=True):
-                literals[at] = value
-            task: FlatTask | None = FlatTask(pattern.example.structure, literals, node.dependencies)
-        else:
-            task = flatten_task(node.expand() if type(node) is ChainTask else node)
-        if task is None:
-            return None
-        functions = list(filter(callable, task.literals))
-        entry = task.structure, *map(id, functions), *map(type, task.literals)
-        if (code := self._codes.get(entry)) is None:
-            code = self._codes[entry] = _compile(task.structure, len(task.inputs), task.literals)
-            self._functions += functions
-        return Step(code, task.inputs, task.literals)
-
-    def join(self, steps: Mapping[Key, Step], outputs: Sequence[Key]) -> Step:
-        """One step for those with these keys, which come after their inputs."""
-        numbers = {key: number for number, key in enumerate(steps)}
-        inputs: dict[Key, int] = {}
-        literals: list[object] = []
-        wiring = []
-        for step in steps.values():
-            sources = []
-            for key in step.inputs:
-                sources.append(~numbers[key] if key in numbers else inputs.setdefault(key, len(inputs)))
-            wiring.append(_Wired(step.code, tuple(sources)))
-            literals += step.literals
-        entry = tuple(wiring), tuple(map(numbers.__getitem__, outputs))
-        if (code := self._codes.get(entry)) is None:
-            code = self._codes[entry] = _join(*entry, len(inputs))
-        return Step(code, list(inputs), literals)
-
-
-def _compile(structure: Structure, input_count: int, literals: Sequence[object]) -> Code:
+def compile_calls(structure: Structure, input_count: int, literals: Sequence[object]) -> Code:
     registers = {(Kind.INPUT, at): at for at in range(input_count)}
     registers |= {(Kind.LITERAL, at): input_count + at for at in range(len(literals))}
     instructions = []
@@ -203,19 +139,17 @@ def _describe(function: object, operands: tuple[int, ...], keywords: tuple[str, 
     return Instruction(operands, keywords, role, is_known, writes, is_worthwhile=is_known and has_rule)
 
 
-def _join(wiring: Sequence[_Wired], outputs: Sequence[int], input_count: int) -> Code:
-    literal_count = sum(step.code.literal_count for step in wiring)
+def join_codes(wiring: Sequence[Wired], order: Iterable[int], outputs: Sequence[int], input_count: int) -> Code:
+    """One code that runs several in the given order. Its literals are theirs, in the order of `wiring`."""
+    *literal_starts, value_count = itertools.accumulate((code.literal_count for code, _ in wiring), initial=input_count)
+    registers = {len(wiring) + at: at for at in range(input_count)}
     instructions: list[Instruction] = []
-    results: list[int] = []
-    next_literal = input_count
-    for code, sources in wiring:
-        next_call = input_count + literal_count + len(instructions)
-        numbers = [at if at >= 0 else results[~at] for at in sources]
-        numbers += (
-            *range(next_literal, next_literal + code.literal_count),
-            *range(next_call, next_call + len(code.instructions)),
-        )
+    for number in order:
+        code, sources = wiring[number]
+        next_call = value_count + len(instructions)
+        numbers = [registers[source] for source in sources]
+        numbers += range(literal_starts[number], literal_starts[number] + code.literal_count)
+        numbers += range(next_call, next_call + len(code.instructions))
         instructions += (_renumber(instruction, numbers) for instruction in code.instructions)
-        results.append(numbers[code.results[0]])
-        next_literal += code.literal_count
-    return Code(input_count, literal_count, tuple(instructions), tuple(results[at] for at in outputs))
+        registers[number] = numbers[code.results[0]]
+    return Code(input_count, value_count - input_count, tuple(instructions), tuple(registers[at] for at in outputs))

@@ -6,86 +6,132 @@ factorization of flox's labels.
 
 from __future__ import annotations
 
+import functools
 from collections import defaultdict
 from collections.abc import Hashable, Mapping, Sequence
-from typing import Final
+from typing import Any, Final
 
-from starling._blocks.graph.code import Code, Step
+import numpy as np
+
+from starling._blocks.graph.code import Code, Extract
+from starling._blocks.graph.forms import Form
+from starling._blocks.graph.outcomes import RepeatableReads, number_outcomes
+from starling._blocks.graph.table import TaskTable
 from starling._dask_compat.known_functions import Role
-from starling._graph.graph import Key, layer_of
+from starling._graph.graph import Key
 
 _SHARING_MIN: Final = 4
 """A value gets a task of its own if so many tasks share it, on average."""
 _COSTLY_ROLES: Final = (Role.READS_BLOCK, Role.FACTORIZES)
 
 
-def hoist_invariants(steps: dict[Key, Step], keys: Sequence[Key], outcomes: Mapping[Key, int]) -> list[Key]:
-    """Moves what those of `keys` in a layer share to new steps, and returns their keys. Tasks with different
-    `outcomes` share nothing, since one failed read would fail them all."""
-    groups: dict[Hashable, list[Key]] = defaultdict(list)
-    for key in keys:
-        groups[layer_of(key), steps[key].code, outcomes.get(key)].append(key)
-    added: list[Key] = []
+def hoist_invariants(table: TaskTable, fusible: set[Key], reads: RepeatableReads, has_separate_outcomes: bool) -> None:
+    """Moves what the tasks of a layer share to new tasks."""
+    candidates = {form: found for form in table.distinct_forms() if (found := _find_candidates(form))}
+    if not candidates:
+        return
+    outcomes = (
+        number_outcomes(table.sources, table.traverse().order, set(table.wanted)) if has_separate_outcomes else []
+    )
+    groups: dict[Hashable, list[int]] = defaultdict(list)
+    for task in np.flatnonzero(table.select_forms(candidates)).tolist():
+        if table.keys[task] in fusible:
+            # If the read of a known source fails, the same read of each future could have failed. An object of the user
+            # may fail only once, so different futures do not share its reads.
+            outcome = outcomes[task] if outcomes and not reads.are_repeatable(task) else None
+            groups[table.layers[task], table.forms[task], outcome].append(task)
     for number, members in enumerate(groups.values()):
-        code = steps[members[0]].code
-        if len(members) >= _SHARING_MIN and _may_hoist(code):
-            added += _hoist(steps, members, code, f"shared-{layer_of(members[0])}-{number}")
-    return added
+        if len(members) >= _SHARING_MIN:
+            group = _Group(table, members)
+            group.hoist(candidates[group.form], f"shared-{table.layers[members[0]]}-{number}")
+
+
+def _find_candidates(form: Form) -> dict[int, frozenset[int]]:
+    """The costly registers that tasks might share, each with the inputs and variables that decide its value."""
+    code = form.code
+    if not _may_hoist(code):
+        return {}
+    unique = {code.input_count + at for at in form.unique_variables}
+    deciding: list[frozenset[int]] = []
+    for register in range(code.value_count):
+        may_vary = register < code.input_count or register - code.input_count in form.variables
+        deciding.append(frozenset([register] if may_vary else []))
+    costly: set[int] = set()
+    for register, instruction in enumerate(code.instructions, code.value_count):
+        deciding.append(frozenset().union(*(deciding[operand] for operand in instruction.operands)))
+        if instruction.role in _COSTLY_ROLES or not costly.isdisjoint(instruction.operands):
+            costly.add(register)
+    return {register: deciding[register] for register in costly if unique.isdisjoint(deciding[register])}
 
 
 def _may_hoist(code: Code) -> bool:
     inner = code.instructions[:-1]
     # Nothing moves ahead of a write.
-    if any(instruction.writes for instruction in inner):
+    if not code.is_known or any(instruction.writes for instruction in inner):
         return False
     return any(instruction.role in _COSTLY_ROLES for instruction in inner)
 
 
-def _hoist(steps: dict[Key, Step], members: list[Key], code: Code, name: str) -> list[Key]:
-    rows = [[*steps[key].inputs, *map(_identity, steps[key].literals)] for key in members]
-    shared = _find_shared(code, rows)
-    if not shared or code.results[0] in shared:
-        return []
-    rest = code.extract(code.results[0], shared)
-    hoisted = {register: code.extract(register) for register in rest.inputs if register in shared}
-    added: dict[Hashable, Key] = {}
-    for key, row in zip(members, rows, strict=True):
-        values = dict(enumerate((*steps[key].inputs, *steps[key].literals)))
-        for register, part in hoisted.items():
-            identity = register, _select(row, shared[register])
-            if identity not in added:
-                added[identity] = f"{name}-{register}", len(added)
-                steps[added[identity]] = part.bind(values)
-            values[register] = added[identity]
-        steps[key] = rest.bind(values)
-    return list(added.values())
+class _Group:
+    """Tasks of one layer and one form."""
 
+    def __init__(self, table: TaskTable, members: list[int]) -> None:
+        self._table = table
+        self._members = members
+        self.form = table.form_of(members[0])
+        self._columns: dict[int, list[Hashable]] = {}
+        self._new_forms: dict[Code, Form] = {}
 
-def _find_shared(code: Code, rows: Sequence[Sequence[Hashable]]) -> dict[int, frozenset[int]]:
-    """The costly registers that have few distinct values, each with the varying registers that decide its value. A row
-    identifies the values of one task."""
-    sources: list[frozenset[int]] = []
-    for register, column in enumerate(zip(*rows, strict=True)):
-        varies = len(set(column)) > 1
-        sources.append(frozenset([register] if varies else []))
-    costly: set[int] = set()
-    distinct_counts: dict[frozenset[int], int] = {}
-    shared = {}
-    for register, instruction in enumerate(code.instructions, code.value_count):
-        varying = frozenset().union(*(sources[operand] for operand in instruction.operands))
-        sources.append(varying)
-        if instruction.role not in _COSTLY_ROLES and costly.isdisjoint(instruction.operands):
-            continue
-        costly.add(register)
-        if varying not in distinct_counts:
-            distinct_counts[varying] = len({_select(row, varying) for row in rows})
-        if distinct_counts[varying] * _SHARING_MIN <= len(rows):
-            shared[register] = varying
-    return shared
+    def hoist(self, candidates: Mapping[int, frozenset[int]], name: str) -> None:
+        table = self._table
+        code = self.form.code
+        repeated = {}
+        for deciding in set(candidates.values()):
+            identities = self._identify(deciding)
+            if len(set(identities)) * _SHARING_MIN <= len(identities):
+                repeated[deciding] = identities
+        shared = {register: repeated[deciding] for register, deciding in candidates.items() if deciding in repeated}
+        if not shared or code.results[0] in shared:
+            return
+        rest = code.extract(code.results[0], shared)
+        hoisted = {register: code.extract(register) for register in rest.inputs if register in shared}
+        if not hoisted:
+            return
+        added: dict[Hashable, int] = {}
+        for row, (task, literals) in enumerate(zip(self._members, self._literals, strict=True)):
+            values = dict(enumerate((*table.inputs[task], *literals)))
+            for register, part in hoisted.items():
+                identity = register, shared[register][row]
+                if identity not in added:
+                    added[identity] = table.add((f"{name}-{register}", len(added)), *self._bind(part, values))
+                values[register] = added[identity]
+            table.replace(task, *self._bind(rest, values))
 
+    @functools.cached_property
+    def _literals(self) -> list[Sequence[object]]:
+        return list(map(self._table.literals_of, self._members))
 
-def _select(row: Sequence[Hashable], registers: frozenset[int]) -> Hashable:
-    return tuple(row[register] for register in registers)
+    def _identify(self, registers: frozenset[int]) -> Sequence[Hashable]:
+        """For each task, a value that is equal only if these registers cannot be told apart."""
+        if not registers:
+            return [()] * len(self._members)
+        return list(zip(*map(self._column, registers), strict=True))
+
+    def _column(self, register: int) -> list[Hashable]:
+        if register not in self._columns:
+            at = register - self.form.code.input_count
+            if at < 0:
+                self._columns[register] = [self._table.inputs[task][register] for task in self._members]
+            else:
+                self._columns[register] = [_identity(literals[at]) for literals in self._literals]
+        return self._columns[register]
+
+    def _bind(self, part: Extract, values: Mapping[int, Any]) -> tuple[Form, tuple[int, ...], list[object]]:
+        """The form, the inputs and the literals of a task that runs the part."""
+        literals = list(map(values.__getitem__, part.literals))
+        if part.code not in self._new_forms:
+            self._new_forms[part.code] = Form(part.code, literals)
+        return self._new_forms[part.code], tuple(map(values.__getitem__, part.inputs)), literals
 
 
 def _identity(literal: object) -> Hashable:

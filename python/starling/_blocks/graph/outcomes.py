@@ -1,4 +1,4 @@
-"""Finds the tasks that the same futures need.
+"""Finds the tasks that the same futures need, and the reads that nobody can count.
 
 Tasks that run as one fail, wait and are cancelled together. That is invisible only if each future that needs one of
 them needs all of them.
@@ -6,38 +6,53 @@ them needs all of them.
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
+from typing import Final
 
-from starling._graph.graph import Key
+from starling._blocks.graph.table import TaskTable
+from starling._dask_compat.sources import Repeat, class_name, repeat_for
+
+_NOT_NEEDED: Final = -1
 
 
-def number_outcomes(inputs: Mapping[Key, Sequence[Key]], futures: Collection[Key]) -> dict[Key, int]:
-    """Gives two tasks the same number only if the same futures need them. `inputs` has each task after its inputs.
+def number_outcomes(sources: Sequence[Sequence[int]], order: Sequence[int], futures: Collection[int]) -> list[int]:
+    """Gives two tasks the same number only if the same futures need them. `order` has each task after its sources.
 
     The sets of futures themselves would take quadratic space, since each persisted block is one. So a number stands for
     a task's own future, or for the set of its dependents' numbers.
     """
-    numbers: dict[Key, int] = {}
+    numbers = [_NOT_NEEDED] * len(sources)
     unions: dict[frozenset[int], int] = {}
-    numbers_of_dependents: dict[Key, set[int]] = defaultdict(set)
-    for unused_number, key in enumerate(reversed(list(inputs))):
-        needed_by = numbers_of_dependents.pop(key, set())
-        if key in futures or not needed_by:
-            number = unused_number
-        elif len(needed_by) == 1:
-            (number,) = needed_by
-        else:
-            number = unions.setdefault(frozenset(needed_by), unused_number)
-        numbers[key] = number
-        for source in inputs[key]:
-            numbers_of_dependents[source].add(number)
+    # Only for the tasks whose dependents have several numbers.
+    needed_by: dict[int, set[int]] = {}
+    for task in reversed(order):
+        if task in futures or numbers[task] == _NOT_NEEDED:
+            numbers[task] = task
+        elif task in needed_by:
+            numbers[task] = unions.setdefault(frozenset(needed_by.pop(task)), task)
+        number = numbers[task]
+        for source in sources[task]:
+            if numbers[source] == _NOT_NEEDED:
+                numbers[source] = number
+            elif numbers[source] != number:
+                needed_by.setdefault(source, {numbers[source]}).add(number)
     return numbers
 
 
-def find_borders(inputs: Mapping[Key, Sequence[Key]], outcomes: Mapping[Key, int]) -> set[Key]:
-    """The tasks that have a dependent with another number. They join no dependent."""
-    borders: set[Key] = set()
-    for key, number in outcomes.items():
-        borders.update(source for source in inputs[key] if outcomes.get(source) != number)
-    return borders
+class RepeatableReads:
+    """Examines each source once."""
+
+    def __init__(self, table: TaskTable) -> None:
+        self._table = table
+        # Each entry keeps its source alive, so that the id stays its own.
+        self._by_id: dict[int, tuple[bool, object]] = {}
+
+    def are_repeatable(self, task: int) -> bool:
+        """True if it is known to make no difference how often the task's reads run."""
+        return all(map(self._is_repeatable, self._table.read_sources(task)))
+
+    def _is_repeatable(self, source: object) -> bool:
+        if id(source) not in self._by_id:
+            is_safe = class_name(source) == "numpy.ndarray" or repeat_for(source) is not Repeat.NOTHING
+            self._by_id[id(source)] = is_safe, source
+        return self._by_id[id(source)][0]

@@ -12,7 +12,6 @@ from typing import Final
 
 from starling._blocks.graph.code import Code
 from starling._dask_compat.known_functions import Role
-from starling._graph.graph import Key
 
 _SIZE_KEEPING: Final = (Role.READS_BLOCK, Role.GENERATES_BLOCK, Role.KEEPS_SIZE)
 _SPARE_PARTS_MAX: Final = 16
@@ -24,36 +23,36 @@ def keeps_size(code: Code, result: int) -> bool:
 
 
 def number_parts(
-    outputs: Sequence[Sequence[Key]], readers: Mapping[Key, Collection[Hashable]]
-) -> list[list[Key | None]]:
+    outputs: Sequence[Sequence[int]], readers: Mapping[int, Collection[Hashable]]
+) -> list[list[int | None]]:
     """For each region, its results at the positions of their numbers. `readers` has the tasks that take a part
     itself."""
-    taken_with: dict[Hashable, list[Key]] = {}
-    for key, own in readers.items():
+    taken_with: dict[Hashable, list[int]] = {}
+    for task, own in readers.items():
         for reader in own:
-            taken_with.setdefault(reader, []).append(key)
-    region_of: dict[Key, int] = {}
-    for region, keys in enumerate(outputs):
-        region_of.update(dict.fromkeys(keys, region))
-    numbered: list[dict[int, Key]] = [{} for _ in outputs]
-    done: set[Key] = set()
+            taken_with.setdefault(reader, []).append(task)
+    region_of: dict[int, int] = {}
+    for region, tasks in enumerate(outputs):
+        region_of.update(dict.fromkeys(tasks, region))
+    numbered: list[dict[int, int]] = [{} for _ in outputs]
+    done: set[int] = set()
     for first in region_of:
         # One result of each region, among those that readers connect with this one.
-        group: dict[int, Key] = {}
+        group: dict[int, int] = {}
         stack = [first]
         while stack:
-            key = stack.pop()
-            if key in done or region_of[key] in group:
+            task = stack.pop()
+            if task in done or region_of[task] in group:
                 continue
-            group[region_of[key]] = key
-            done.add(key)
-            for reader in readers.get(key, ()):
+            group[region_of[task]] = task
+            done.add(task)
+            for reader in readers.get(task, ()):
                 stack += taken_with.pop(reader, ())
         number = 0
         while any(number in numbered[region] for region in group):
             number += 1
-        for region, key in group.items():
-            numbered[region][number] = key
+        for region, task in group.items():
+            numbered[region][number] = task
     # The number of parts must agree too. Regions with far fewer keep their own, and their readers get copies.
     totals = sorted({max(parts) + 1 for parts in numbered}, reverse=True)
     for at in range(1, len(totals)):

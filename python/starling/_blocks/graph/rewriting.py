@@ -1,114 +1,168 @@
-"""Replaces the tasks of arrays by programs, as a `FusionPlan` says."""
+"""Replaces the tasks of arrays by programs, as a `FusionPlan` says.
+
+The program of a region is built once, and repeated for all regions of the same shape.
+"""
 
 from __future__ import annotations
 
 import functools
+import itertools
 import operator
+from collections import defaultdict
 from collections.abc import Collection, Hashable, Mapping, Sequence
-from typing import NamedTuple
+from typing import Any, Final, NamedTuple
 
-from starling._blocks.graph.code import Compiler, Step
+import numpy as np
+
+from starling._blocks.graph.code import Code, Wired, join_codes
+from starling._blocks.graph.forms import Form
 from starling._blocks.graph.ordering import order_region
 from starling._blocks.graph.outputs import keeps_size, number_parts
 from starling._blocks.graph.planning import FusionPlan
-from starling._blocks.program import NO_RESULT, Program, StoredProgram, run_program
+from starling._blocks.graph.program_layers import ProgramLayer
+from starling._blocks.program import NO_RESULT, Program, StoredProgram
 from starling._dask_compat.graphs import GraphNode, List, Task, TaskRef
 from starling._graph.graph import Key, TaskGraph
 
+_LAZY_TASKS_MIN: Final = 256
+"""In a smaller graph no layer is wide, so a pattern would save nothing."""
+_code_of: Final = operator.attrgetter("code")
+
 
 class _Joined(NamedTuple):
-    """The tasks of a region as one step."""
+    """The tasks of a region as one code."""
 
-    step: Step
-    outputs: Sequence[Key]
-    """The key of each result."""
+    code: Code
+    members: Sequence[int]
+    forms: tuple[Form, ...]
+    inputs: Sequence[int]
+    outputs: Sequence[int]
+    """The task of each result."""
 
 
 class Rewriter:
     def __init__(self, graph: TaskGraph, plan: FusionPlan, size_min: int, compares: bool) -> None:
         self._graph = graph
         self._plan = plan
+        self._table = plan.table
         self._size_min = size_min
         self._compares = compares
-        # Tasks with equal programs share the object, so that a template has it once.
+        self._is_exported: list[bool] = plan.is_exported.tolist()
+        self._is_private = _find_private(graph, plan)
         self._programs: dict[Hashable, StoredProgram] = {}
+        self._layers: dict[Hashable, ProgramLayer] = {}
+        self._join_shape = functools.cache(_join_shape)
         self._keeps_size = functools.cache(keeps_size)
 
     def rewrite(self) -> None:
         """Replaces `graph.nodes`, and extends `graph.splits`."""
         plan = self._plan
-        nodes = {key: node for key, node in self._graph.nodes.items() if key not in plan.region_of}
-        for key, step in plan.steps.items():
-            if key not in plan.region_of and plan.is_program(key):
-                nodes[key] = self._task(key, _Joined(step, [key]), [key])
+        keys = self._table.keys
+        nodes = dict(self._graph.nodes)
+        for key in itertools.compress(keys, plan.is_merged.tolist()):
+            del nodes[key]
+        single_tasks = ((task,) for task in np.flatnonzero(plan.is_program & ~plan.is_merged).tolist())
         with_parts = []
-        for joined in self._join_regions():
+        for joined in map(self._join, itertools.chain(single_tasks, plan.regions)):
             if len(joined.outputs) == 1:
-                nodes[joined.outputs[0]] = self._task(joined.outputs[0], joined, joined.outputs)
+                key = keys[joined.outputs[0]]
+                nodes[key] = self._task(key, joined, joined.code.results)
             else:
                 with_parts.append(joined)
-        direct_readers = {}
-        for joined in with_parts:
-            for key in self._find_direct(joined):
-                direct_readers[key] = set(map(plan.task_of, plan.readers[key]))
-        numbered = number_parts([joined.outputs for joined in with_parts], direct_readers)
-        for joined, parts in zip(with_parts, numbered, strict=True):
-            nodes |= self._split_task(joined, parts, direct_readers)
-        self._graph.nodes = nodes
+        if with_parts:
+            direct_readers = self._find_direct_readers(with_parts)
+            numbered = number_parts([joined.outputs for joined in with_parts], direct_readers)
+            for joined, parts in zip(with_parts, numbered, strict=True):
+                nodes |= self._split_task(joined, parts, direct_readers)
+        # A dict keeps the space of deleted entries, and iterates over it.
+        self._graph.nodes = dict(nodes)
 
-    def _join_regions(self) -> list[_Joined]:
+    def _join(self, members: Sequence[int]) -> _Joined:
+        table = self._table
+        forms: Any = tuple(map(table.forms.__getitem__, members))
+        operands = list(itertools.chain.from_iterable(map(table.inputs.__getitem__, members)))
+        if len(members) == 1 and len(set(operands)) == len(operands):
+            return _Joined(forms[0].code, members, forms, operands, members)
+        numbered = list(dict.fromkeys([*members, *operands]))
+        position_of = dict(zip(numbered, itertools.count())).__getitem__
+        outputs = sorted(filter(self._is_exported.__getitem__, members), key=table.traverse().depths.__getitem__)
+        codes = tuple(map(_code_of, forms))
+        code = self._join_shape(codes, tuple(map(position_of, operands)), tuple(map(position_of, outputs)))
+        return _Joined(code, members, forms, numbered[len(members) :], outputs)
+
+    def _find_direct_readers(self, regions: Sequence[_Joined]) -> dict[int, set[int]]:
+        """The results that need no copy, with the owners of their readers. They are those of the blocks' size, or else
+        the partial results."""
         plan = self._plan
-        compiler = Compiler()
-        positions = {key: position for position, key in enumerate(plan.inputs)}
-        joined = []
-        for keys in plan.regions:
-            outputs = sorted((key for key in keys if key in plan.readers), key=positions.__getitem__)
-            steps = {key: plan.steps[key] for key in order_region(keys, plan.inputs, outputs)}
-            joined.append(_Joined(compiler.join(steps, outputs), outputs))
-        return joined
-
-    def _find_direct(self, joined: _Joined) -> list[Key]:
-        """The results that need no copy: those of the blocks' size, or else the partial results."""
-        code = joined.step.code
-        results = zip(joined.outputs, code.results, strict=True)
-        large = [key for key, register in results if self._keeps_size(code, register)]
-        chosen = large or filter(self._is_partial_result, joined.outputs)
-        return [key for key in chosen if key not in self._plan.kept]
-
-    def _is_partial_result(self, key: Key) -> bool:
-        steps = self._plan.steps
-        return all(reader in steps and steps[reader].code.combines_partials for reader in self._plan.readers[key])
+        sources, readers = plan.crossings
+        combines = self._table.select_forms(
+            form for form in self._table.distinct_forms() if form.code.combines_partials
+        )
+        is_partial = np.ones(len(self._table), np.bool_)
+        is_partial[sources[~combines[readers]]] = False
+        is_direct = np.zeros(len(self._table), np.bool_)
+        for joined in regions:
+            results = zip(joined.outputs, joined.code.results, strict=True)
+            large = [task for task, register in results if self._keeps_size(joined.code, register)]
+            for task in large or filter(is_partial.__getitem__, joined.outputs):
+                is_direct[task] = True
+        chosen = (is_direct & ~plan.is_kept)[sources]
+        owners: dict[int, set[int]] = defaultdict(set)
+        for source, owner in zip(sources[chosen].tolist(), plan.owners[readers[chosen]].tolist(), strict=True):
+            owners[source].add(owner)
+        return owners
 
     def _split_task(
-        self, joined: _Joined, parts: Sequence[Key | None], direct: Collection[Key]
+        self, joined: _Joined, parts: Sequence[int | None], direct: Collection[int]
     ) -> Mapping[Key, GraphNode]:
-        layer, *index = joined.outputs[-1]
+        keys = self._table.keys
+        layer, *index = keys[joined.outputs[-1]]
         region = (f"fused-{layer}", *index)
         self._graph.splits[region] = {number: number for number in range(len(parts))}
-        tasks = {region: self._task(region, joined, parts)}
-        for number, key in enumerate(parts):
-            if key is None:
+        registers = dict(zip(joined.outputs, joined.code.results, strict=True))
+        results = tuple(NO_RESULT if task is None else registers[task] for task in parts)
+        tasks = {region: self._task(region, joined, results)}
+        for number, task in enumerate(parts):
+            if task is None:
                 continue
-            part = key
-            if key not in direct:
+            part = key = keys[task]
+            if task not in direct:
                 part = (f"part-{key[0]}", *key[1:])
                 tasks[key] = Task(key, operator.getitem, List(TaskRef(part)), 0)
             tasks[part] = Task(part, operator.getitem, TaskRef(region), number)
         return tasks
 
-    def _task(self, key: Key, joined: _Joined, parts: Sequence[Key | None]) -> GraphNode:
-        step = joined.step
-        registers = dict(zip(joined.outputs, step.code.results, strict=True))
-        results = tuple(registers.get(part, NO_RESULT) for part in parts)
-        private = tuple(registers[output] for output in joined.outputs if self._has_only_programs_as_readers(output))
-        entry = step.code, results, private
-        if entry not in self._programs:
-            self._programs[entry] = Program(step.code.calls, results, private, self._size_min, self._compares).store()
-        if step.code.is_worthwhile:
+    def _task(self, key: Key, joined: _Joined, results: tuple[int, ...]) -> GraphNode:
+        code = joined.code
+        private = tuple(itertools.compress(code.results, map(self._is_private.__getitem__, joined.outputs)))
+        entry = code, results, private
+        layer = self._layers.get((entry, joined.forms))
+        if layer is None:
+            if entry not in self._programs:
+                self._programs[entry] = Program(code.calls, results, private, self._size_min, self._compares).store()
+            layer = ProgramLayer(self._table, code, self._programs[entry], joined.forms)
+            self._layers[entry, joined.forms] = layer
+        if code.is_worthwhile:
             self._graph.native.add(key)
-        return Task(key, run_program, self._programs[entry], *map(TaskRef, step.inputs), *step.literals)
+        task = layer.add(key, joined.members, joined.inputs)
+        return task if len(self._table) >= _LAZY_TASKS_MIN else task.expand()
 
-    def _has_only_programs_as_readers(self, key: Key) -> bool:
+
+def _find_private(graph: TaskGraph, plan: FusionPlan) -> list[bool]:
+    """For each task, whether only programs take its result."""
+    if graph.saver.observes_tasks:
         # A saved result may go to a run without rules.
-        is_kept = key in self._plan.kept or self._graph.saver.observes_tasks
-        return not is_kept and all(map(self._plan.is_program, self._plan.readers.get(key, ())))
+        return [False] * len(plan.table)
+    is_private = ~plan.is_kept
+    is_private[plan.crossings.sources[~plan.is_program[plan.crossings.readers]]] = False
+    return list(is_private.tolist())
+
+
+def _join_shape(codes: tuple[Code, ...], operands: tuple[int, ...], outputs: tuple[int, ...]) -> Code:
+    """`operands` has the `Wired.sources` of all codes, one after the other."""
+    remaining = iter(operands)
+    wiring = [Wired(code, tuple(itertools.islice(remaining, code.input_count))) for code in codes]
+    is_member = range(len(codes)).__contains__
+    inner_sources = [list(filter(is_member, dict.fromkeys(step.sources))) for step in wiring]
+    input_count = len(set(itertools.filterfalse(is_member, operands)))
+    return join_codes(wiring, order_region(inner_sources, outputs), outputs, input_count)

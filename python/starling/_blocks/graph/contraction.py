@@ -1,0 +1,127 @@
+"""Merges tasks into regions, within limits on their size. `regions.py` chooses what to merge.
+
+Each region has a level, which is above those of its inputs. So regions form no cycle.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import Final, NamedTuple
+
+_CALLS_MAX: Final = 1024
+_INPUTS_MAX: Final = 16
+"""A region needs all its inputs in memory at once."""
+_GATHER_RISE: Final = 1024
+"""A task that collects several blocks lies so far above them that their regions can still grow."""
+
+
+class Limits(NamedTuple):
+    read_elements: float
+    outputs: int
+
+
+class Contraction:
+    """A region has the number of its first task. At first each task is one."""
+
+    def __init__(
+        self, sources: Sequence[Collection[int]], calls: Iterable[int], reads: Iterable[int], outputs: Iterable[int]
+    ) -> None:
+        self.owners = list(range(len(sources)))
+        """The region of each task. The other lists are by region."""
+        self.inputs = list(sources)
+        """The tasks outside of it that it needs."""
+        self.read_elements = list(reads)
+        self.levels = [0] * len(sources)
+        self.members: dict[int, list[int]] = {}
+        """Only for regions with several tasks, each after its inputs."""
+        self._calls = list(calls)
+        self._outputs = list(outputs)
+        # A task of each region that has stayed apart from this one.
+        self._dependents: dict[int, list[int]] = defaultdict(list)
+
+    def contract(
+        self, order: Iterable[int], choose: Callable[[int], list[int]], gathers: Collection[int], limits: Limits
+    ) -> None:
+        """Joins each region with those of its inputs that `choose` gives, if that keeps it below all their other
+        dependents. `order` has the regions with inputs, each after those."""
+        levels = self.levels
+        self._dependents.clear()
+        for region in order:
+            sources = self.regions_of(self.inputs[region])
+            chosen = choose(region)
+            if chosen and not self._fits([*chosen, region], limits):
+                chosen = []
+            if chosen:
+                chosen, level = self._drop_blocked(sources, chosen)
+            if chosen:
+                chosen.sort(key=levels.__getitem__)
+                self._merge([*chosen, region], level)
+            else:
+                rise = _GATHER_RISE if region in gathers else 1
+                levels[region] = max(map(levels.__getitem__, sources)) + rise
+            if len(chosen) < len(sources):
+                for source in set(sources).difference(chosen):
+                    self._dependents[source].append(region)
+
+    def regions_of(self, tasks: Iterable[int]) -> list[int]:
+        return list(dict.fromkeys(map(self.owners.__getitem__, tasks)))
+
+    def tasks_of(self, regions: Iterable[int]) -> list[int]:
+        tasks: list[int] = []
+        for region in regions:
+            tasks += self.members.get(region, (region,))
+        return tasks
+
+    def _fits(self, parts: list[int], limits: Limits) -> bool:
+        """A limit that one of the parts already exceeds only must not be exceeded further."""
+        reads = list(map(self.read_elements.__getitem__, parts))
+        if sum(reads) > max(limits.read_elements, *reads):
+            return False
+        if sum(map(self._calls.__getitem__, parts)) > _CALLS_MAX:
+            return False
+        if sum(map(self._outputs.__getitem__, parts)) > max(limits.outputs, len(parts)):
+            return False
+        input_counts = list(map(len, map(self.inputs.__getitem__, parts)))
+        if sum(input_counts) <= _INPUTS_MAX:
+            return True
+        return len(self._inputs_of(parts, self.tasks_of(parts))) <= max(_INPUTS_MAX, *input_counts)
+
+    def _inputs_of(self, parts: list[int], tasks: list[int]) -> tuple[int, ...]:
+        inputs = dict.fromkeys(itertools.chain.from_iterable(map(self.inputs.__getitem__, parts)))
+        return tuple(itertools.filterfalse(set(tasks).__contains__, inputs))
+
+    def _drop_blocked(self, sources: list[int], chosen: list[int]) -> tuple[list[int], int]:
+        """Those of the chosen sources that can rise to the level of the merged region, and that level."""
+        levels = self.levels
+        if len(chosen) == len(sources) and self._dependents.keys().isdisjoint(chosen):
+            return chosen, max(map(levels.__getitem__, sources))
+        # A source that stays apart raises the level, which may block further ones.
+        while True:
+            joining = set(chosen)
+            level = max(levels[source] + (source not in joining) for source in sources)
+            free = [source for source in chosen if not self._has_dependent_up_to(source, level, joining)]
+            if len(free) == len(chosen):
+                return chosen, level
+            chosen = free
+
+    def _has_dependent_up_to(self, region: int, level: int, ignored: Collection[int]) -> bool:
+        dependents = map(self.owners.__getitem__, self._dependents.get(region, ()))
+        return any(self.levels[other] <= level and other not in ignored for other in dependents)
+
+    def _merge(self, parts: list[int], level: int) -> None:
+        merged, *others = parts
+        tasks = self.tasks_of(parts)
+        self.inputs[merged] = self._inputs_of(parts, tasks)
+        self.levels[merged] = level
+        self.members[merged] = tasks
+        for part in others:
+            for task in self.members.pop(part, (part,)):
+                self.owners[task] = merged
+            if part in self._dependents:
+                self._dependents[merged] += self._dependents.pop(part)
+            self.inputs[part] = ()
+            self.read_elements[merged] += self.read_elements[part]
+            self._calls[merged] += self._calls[part]
+            self._outputs[merged] += self._outputs[part]

@@ -1,0 +1,194 @@
+"""Finds the form of each task: what it has in common with the others of its layer.
+
+The planner decides from forms alone. The literals of a lazy task are built only when it is sent.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import itertools
+import math
+import operator
+from collections.abc import Hashable, Sequence
+from typing import Any, NamedTuple
+
+from starling._blocks.graph.code import Code, Wired, compile_calls, join_codes
+from starling._dask_compat.flat_tasks import FlatTask, flatten_task
+from starling._dask_compat.graphs import Alias, GraphNode, Task
+from starling._dask_compat.lazy_tasks import BlockwiseLayer, ChainTask, LayerTask
+from starling._dask_compat.lowered import unwrap_copy
+from starling._graph.graph import Key, layer_of
+
+
+@dataclasses.dataclass(eq=False, slots=True)
+class Form:
+    """Its tasks have the same code and the same functions."""
+
+    code: Code
+    example: Sequence[object]
+    """The literals of one of them."""
+    variables: set[int] = dataclasses.field(default_factory=set)
+    """The indices of the literals that differ between them."""
+    unique_variables: set[int] = dataclasses.field(default_factory=set)
+    """Those that are known to differ between any two."""
+    are_variables_immutable: bool = True
+    read_elements: int = 0
+    """The most that one of them reads from sources."""
+
+    def observe(self, literals: Sequence[object]) -> None:
+        """Widens the form, so that it fits a task with these literals."""
+        for at in itertools.compress(itertools.count(), map(operator.is_not, literals, self.example)):
+            if at not in self.variables:
+                self.variables.add(at)
+                self.are_variables_immutable &= _is_index(self.example[at])
+            if self.are_variables_immutable:
+                self.are_variables_immutable = _is_index(literals[at])
+        if self.code.reads:
+            self.read_elements = max(self.read_elements, _count_read_elements(self.code, literals))
+
+    def adopt(self, parts: Sequence[Form]) -> None:
+        """Makes this the form of tasks whose literals are those of the parts, one after the other."""
+        example: list[object] = []
+        for part in parts:
+            offset = len(example)
+            self.variables.update(map(offset.__add__, part.variables))
+            self.unique_variables.update(map(offset.__add__, part.unique_variables))
+            self.are_variables_immutable &= part.are_variables_immutable
+            example += part.example
+        self.example = example
+        self.read_elements = sum(part.read_elements for part in parts)
+
+
+class _Flattened(NamedTuple):
+    """A task that follows no pattern."""
+
+    node: GraphNode
+    """It is kept, so that its id stays its own."""
+    form: Form
+    inputs: Sequence[Key]
+    literals: Sequence[object]
+
+
+class Compiler:
+    """Builds each distinct code and form once. The forms are complete only after `finish`."""
+
+    def __init__(self) -> None:
+        self.layer_forms: dict[object, Form] = {}
+        """By the `layer` of lazy tasks."""
+        self._task_forms: dict[Hashable, Form] = {}
+        # `None` for the chains that Dask rewrites.
+        self._chain_forms: dict[tuple[Form, ...], Form | None] = {}
+        self._flattened: dict[int, _Flattened] = {}
+        self._codes_by_functions: dict[Hashable, Code] = {}
+        self._codes_by_value: dict[Hashable, Code] = {}
+        self._join_chain = functools.cache(_join_chain)
+
+    def compile(self, node: Any) -> tuple[Form | None, Sequence[Key]]:
+        """The form of a task, and the keys of that form's inputs. A task that takes a future has no form."""
+        if type(node) is LayerTask:
+            return self.layer_forms.get(node.layer) or self._compile_layer(node), node.dependencies
+        known = self._flattened.get(id(node))
+        if known is not None:
+            return known.form, known.inputs
+        if type(node) is ChainTask:
+            return self._compile_chain(node)
+        inner = unwrap_copy(node)
+        return self._compile_flat(node, flatten_task(inner if type(inner) is Task else node))
+
+    def finish(self) -> None:
+        """Gives the chains what has been observed of their tasks."""
+        for parts, form in self._chain_forms.items():
+            if form is not None:
+                form.adopt(parts)
+
+    def literals_of(self, node: Any) -> Sequence[object]:
+        """For a node that has a form."""
+        if type(node) is LayerTask:
+            return node.literals()
+        known = self._flattened.get(id(node))
+        if known is not None:
+            return known.literals
+        literals: list[object] = []
+        for task in node.tasks:
+            if type(task) is not Alias:
+                literals += self.literals_of(task)
+        return literals
+
+    def _compile_layer(self, node: LayerTask) -> Form:
+        layer = node.layer
+        pattern = layer.pattern
+        assert pattern is not None
+        literals = node.literals()
+        code = self._code_of(pattern.example._replace(literals=literals))
+        form = Form(code, literals, set(pattern.variables), are_variables_immutable=pattern.are_variables_immutable)
+        if type(layer) is BlockwiseLayer:
+            form.unique_variables = layer.unique_variables()
+            if code.reads:
+                form.read_elements = _count_read_elements(code, layer.widest_literals())
+        self.layer_forms[layer] = form
+        return form
+
+    def _compile_chain(self, chain: ChainTask) -> tuple[Form | None, Sequence[Key]]:
+        first, inputs = self.compile(chain.tasks[0])
+        parts: Any = (first, *[self.compile(task)[0] for task in chain.tasks[1:] if type(task) is not Alias])
+        if parts not in self._chain_forms:
+            if None in parts:
+                return None, inputs
+            code = self._join_chain(tuple(part.code for part in parts))
+            self._chain_forms[parts] = None if chain.merges_slices() else Form(code, ())
+        form = self._chain_forms[parts]
+        if form is None:
+            return self._compile_flat(chain, flatten_task(chain.expand()))
+        return form, inputs
+
+    def _compile_flat(self, node: GraphNode, task: FlatTask | None) -> tuple[Form | None, Sequence[Key]]:
+        if task is None:
+            return None, tuple(node.dependencies)
+        entry = layer_of(node.key), _signature(task)
+        form = self._task_forms.get(entry)
+        if form is None:
+            form = self._task_forms[entry] = Form(self._code_of(task), task.literals)
+        form.observe(task.literals)
+        self._flattened[id(node)] = _Flattened(node, form, task.inputs, task.literals)
+        return form, task.inputs
+
+    def _code_of(self, task: FlatTask) -> Code:
+        # The example of a form keeps the functions alive, so their ids stay their own.
+        signature = _signature(task)
+        if signature not in self._codes_by_functions:
+            code = compile_calls(task.structure, len(task.inputs), task.literals)
+            # flox has other functions for each cohort, whose regions can still share a program.
+            value = code.input_count, code.literal_count, code.instructions, code.results
+            self._codes_by_functions[signature] = self._codes_by_value.setdefault(value, code)
+        return self._codes_by_functions[signature]
+
+
+def _signature(task: FlatTask) -> Hashable:
+    return task.structure, *map(id, filter(callable, task.literals)), *map(type, task.literals)
+
+
+def _join_chain(codes: tuple[Code, ...]) -> Code:
+    first, *later = codes
+    count = len(codes)
+    wiring = [Wired(first, tuple(range(count, count + first.input_count)))]
+    wiring += (Wired(code, (previous,)) for previous, code in enumerate(later))
+    return join_codes(wiring, range(count), [count - 1], first.input_count)
+
+
+def _is_index(value: object) -> bool:
+    """True for the immutable values by which the tasks of a layer usually differ."""
+    if type(value) is tuple:
+        return all(map(_is_index, value))
+    return value is None or type(value) in (int, slice, str)
+
+
+def _count_read_elements(code: Code, literals: Sequence[object]) -> int:
+    total = 0
+    for read in code.reads:
+        index_register = read.operands[2]
+        if code.input_count <= index_register < code.value_count:
+            index = literals[index_register - code.input_count]
+            slices = [item for item in index if type(item) is slice] if type(index) is tuple else []
+            total += math.prod(max(1, (axis.stop or 0) - (axis.start or 0)) for axis in slices)
+    return total
