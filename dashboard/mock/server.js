@@ -247,6 +247,8 @@ function entities(state) {
   return { hosts, undelivered_posts: 14, dead_letters: 3, table_bytes: 120 * MIB, log_bytes: 6 * MIB, lagging: ["gamma"] };
 }
 
+const STORE_TRAFFIC = { slots: 2, waiting_slots: 1.5, requests_in_flight: 24, read_bytes_per_second: 90 * MIB, written_bytes_per_second: 0, throttled_per_second: 0.5 };
+
 const NATIVE_CALLS = [
   { function: "mean_chunk", outcome: "native", reason: "", count: 30 },
   { function: "load_store_chunk", outcome: "declined", reason: "the write has a lock", count: 8 },
@@ -264,6 +266,7 @@ function answer(state, url) {
   const hasJobs = Object.keys(state.jobs).length > 0;
   if (path === "computations") return hasJobs ? [{ at_ms: state.at_ms, name: "groupby(<i>day</i>).sum", steps: 5, engine_steps: 4, reason: ".dt.to_period: the engine has no periods" }] : [];
   if (path.endsWith("/native-calls")) return NATIVE_CALLS;
+  if (path.endsWith("/store-traffic")) return [0, 900].map((age_ms) => ({ at_ms: state.at_ms - age_ms, ...STORE_TRAFFIC }));
   if (path === "resumed-runs") return hasJobs ? [{ at_ms: state.at_ms, run: "1", journal: "/scratch/<i>journal</i>", tasks: 10_000, resumed_tasks: 8_120, notes: ["12 inputs changed"] }] : [];
   if (path === "outputs/largest") return { outputs: Object.values(state.functions).slice(0, 10).map(({ name, slowest }, at) => ({ task: slowest, name, nbytes: (24 - at) * MIB, holders: [state.cluster.served_by] })), are_too_many: false };
   if (path === "round-trips") return state.cluster.nodes.map(({ node, is_up }, at) => ({ node, round_trip_us: is_up ? 180 + 70 * at : null }));

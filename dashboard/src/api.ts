@@ -39,6 +39,16 @@ export interface CallCount {
   count: number;
 }
 
+export interface StoreTraffic {
+  at_ms: number;
+  slots: number;
+  waiting_slots: number;
+  requests_in_flight: number;
+  read_bytes_per_second: number;
+  written_bytes_per_second: number;
+  throttled_per_second: number;
+}
+
 /** A run of a Python program with a journal. */
 export interface ResumedRun {
   at_ms: number;

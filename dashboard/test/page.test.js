@@ -193,7 +193,7 @@ test("a query that runs is shown with its stages, and its job with its usage", a
   assert.match(await page.locator(".usage").textContent(), /^1.5 of \d+ threads, weight 3, 4 s of task time, job 7$/);
 });
 
-test("a job shows which calls ran natively, with failures first", async (context) => {
+test("a job shows its waits for a store, and which calls ran natively, with failures first", async (context) => {
   const { node, page } = await open(context, "empty", { speed: 0 });
   await page.locator(".status.live").waitFor();
   const counts = (some) => ({ waiting: 0, queued: 0, no_worker: 0, processing: 0, memory: 0, erred: 0, released: 0, ...some });
@@ -203,6 +203,8 @@ test("a job shows which calls ran natively, with failures first", async (context
   await page.getByRole("link", { name: "maps" }).click();
   await page.getByText("30 of 40 calls ran natively").waitFor();
   assert.deepEqual(await page.locator("tbody tr").first().locator("td").allTextContents(), ["getter", "2", "failed", "OSError: <i>path</i>"]);
+  await page.getByText("The job waits for its store").waitFor();
+  assert.match(await page.locator(".traffic").textContent(), /^48 requests in flight, .*idle for 75/);
 });
 
 test("an old browser gets a sentence", async (context) => {

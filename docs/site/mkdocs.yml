@@ -59,6 +59,7 @@ nav:
       - python.md
       - dask-differences.md
       - python-limits.md
+      - object-stores.md
       - stalled-tasks.md
       - native-frames.md
       - native-arrays.md
@@ -138,6 +139,7 @@ nav:
       - internals/python.md
       - internals/native-frames.md
       - internals/blocks.md
+      - internals/store-waits.md
       - internals/resume.md
       - internals/takeover.md
       - internals/decisions.md

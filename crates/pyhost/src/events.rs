@@ -19,8 +19,8 @@ use starling_link::NodeLog;
 use starling_runtime::os;
 use tokio::net::UnixDatagram;
 
-use crate::native_calls;
 use crate::worker::PythonWorker;
+use crate::{native_calls, store_traffic};
 
 /// The maximum size of a batch of messages that is logged at once.
 const BATCH_BYTES_MAX: usize = 256 * 1024;
@@ -37,6 +37,7 @@ pub(crate) enum Message {
     Event(String, String),
     Log(LogLine),
     NativeCalls(native_calls::Report),
+    StoreTraffic(store_traffic::Report),
     /// Requests an acknowledgement with this number once all earlier messages are logged.
     Flush(u64),
 }
@@ -104,6 +105,7 @@ async fn serve(socket: UnixDatagram, node: CurrentNode, process: u32) {
                 Ok(Message::Event(topic, message)) => events.entry(topic).or_default().push(message),
                 Ok(Message::Log(line)) => worker.log.push(line),
                 Ok(Message::NativeCalls(report)) => worker.native_calls.receive(&node, report),
+                Ok(Message::StoreTraffic(report)) => worker.store_traffic.receive(&node, &report),
                 Ok(Message::Flush(number)) => flush = Some(number),
                 Err(error) => tracing::warn!(%error, "an event of a Python process cannot be read"),
             }

@@ -31,6 +31,8 @@ pub(crate) const KEEPS_PROCESS: u16 = 16;
 
 /// On `Waits` and its `GoesOn` (the task resumes): the task has seceded, and keeps working.
 pub(crate) const SECEDES: u16 = 32;
+/// Beside [`SECEDES`]: the task waits for an object store, and [overlaps](crate::overlap) with others.
+pub(crate) const FOR_STORE: u16 = 64;
 
 /// The kind of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

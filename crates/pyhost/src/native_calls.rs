@@ -88,6 +88,11 @@ impl NativeCalls {
         number
     }
 
+    /// The job of a task that a report names.
+    pub(crate) fn job_of(&self, process: u64, task: u64) -> Option<JobId> {
+        self.state.lock().job_of(process, task)
+    }
+
     pub(crate) fn receive(&self, node: &CurrentNode, report: Report) {
         let Some(job) = self.state.lock().add(report) else { return };
         let node = node.clone();
@@ -109,9 +114,13 @@ impl NativeCalls {
 }
 
 impl State {
+    fn job_of(&self, process: u64, task: u64) -> Option<JobId> {
+        self.processes.get(&process)?.upgrade()?.job_of(task)
+    }
+
     /// Returns the task's job if that now needs a timer.
     fn add(&mut self, report: Report) -> Option<JobId> {
-        let job = self.processes.get(&report.process)?.upgrade()?.job_of(report.task)?;
+        let job = self.job_of(report.process, report.task)?;
         let position = self.jobs.iter().position(|calls| calls.job == job);
         let earlier = position.and_then(|position| self.jobs.remove(position));
         let mut calls = earlier.unwrap_or_else(|| JobCalls { job, ..JobCalls::default() });

@@ -1,7 +1,9 @@
 //! The pool of Python processes, shared by all nodes in this process.
 
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::thread::ThreadId;
 use std::time::Instant;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -28,6 +30,9 @@ use crate::{memory, shutdown};
 const TASKS_MAX: usize = 256;
 /// The maximum number of a worker's processes whose task waits for a lock and has released its slot.
 const RESERVED_MAX: usize = 8;
+/// A process whose tasks have overlapped prefetches no more. After so many other tasks, that has cost about as much as
+/// a new process does.
+const TASKS_AFTER_OVERLAP_MAX: u64 = 10_000;
 
 static HOST: OnceLock<PythonHost> = OnceLock::new();
 
@@ -107,6 +112,8 @@ struct PoolState {
     started: Vec<Weak<Process>>,
     /// The number of tasks that run or wait.
     busy: usize,
+    /// The threads of the tasks that have overlapped. They do not count in `busy`, since their processes limit them.
+    exempt: HashSet<ThreadId>,
 }
 
 /// The kind of process that a task requires.
@@ -168,6 +175,14 @@ impl PythonHost {
         Ok(TaskPermit(self))
     }
 
+    /// Stops counting the task on this thread, which has a permit, against the task limit.
+    pub(crate) fn exempt_from_task_limit(&self) {
+        let mut processes = self.processes();
+        if processes.exempt.insert(std::thread::current().id()) {
+            processes.busy -= 1;
+        }
+    }
+
     /// Acquires a process for a task: the most recently used one, which has warm caches, or a new one. The wait does
     /// not count toward the task's timeout, since killing a starting process would only make the next task start
     /// another.
@@ -222,7 +237,7 @@ impl PythonHost {
         let needs_setup = |slot: &mut Slot| {
             let process = slot.process();
             let is_eligible = process.worker.node == worker.node && !slot.has_prefetched_tasks() && slot.is_free();
-            is_eligible && !worker.setup.is_caught_up(&process.setup)
+            is_eligible && !process.is_overlapping() && !worker.setup.is_caught_up(&process.setup)
         };
         acquired.extend(self.processes().idle.extract_if(.., needs_setup));
         Ok(acquired)
@@ -304,7 +319,10 @@ impl PythonHost {
             ProcessRequirement::Isolated | ProcessRequirement::WithMemory(_) => false,
         };
         self.acquire_idle_if(|process| {
-            process.worker.node == node && process.allocation == *allocation && fits(process)
+            process.worker.node == node
+                && process.allocation == *allocation
+                && !process.is_overlapping()
+                && fits(process)
         })
     }
 
@@ -326,6 +344,9 @@ impl PythonHost {
     pub(crate) fn after_task(&self, slot: Slot) {
         if let Some(memory) = &slot.process().worker.memory {
             memory.after_task(slot.process());
+        }
+        if slot.process().tasks_since_overlap() > Some(TASKS_AFTER_OVERLAP_MAX) && slot.process().results.is_empty() {
+            slot.process().retire();
         }
         self.return_slot(slot);
     }
@@ -356,6 +377,7 @@ impl PythonHost {
         drop(processes);
         drop(dropped);
         worker.memory.iter().for_each(|memory| memory.wake_queue());
+        worker.overlap.wake_queue();
         worker.shared_cores().into_iter().for_each(SharedCores::wake_queue);
     }
 
@@ -439,6 +461,9 @@ pub(crate) struct TaskPermit<'a>(&'a PythonHost);
 
 impl Drop for TaskPermit<'_> {
     fn drop(&mut self) {
-        self.0.processes().busy -= 1;
+        let mut processes = self.0.processes();
+        if processes.exempt.is_empty() || !processes.exempt.remove(&std::thread::current().id()) {
+            processes.busy -= 1;
+        }
     }
 }

@@ -45,6 +45,10 @@ pub(crate) struct Process {
     running: AtomicUsize,
     /// The number of suspended tasks that keep other tasks from starting here.
     exclusive_waits: AtomicUsize,
+    /// The number of tasks that [overlap](crate::overlap).
+    overlapping: AtomicUsize,
+    /// The number of the last task when one last began to overlap; 0 if none has.
+    last_overlap: AtomicU64,
     /// True once a task was abandoned that may still be running. No other task starts here afterwards.
     has_abandoned_task: AtomicBool,
     /// True if the process accepts no new tasks.
@@ -71,6 +75,8 @@ pub(crate) enum TaskState {
     Suspended,
     /// The task waits, and may hold a lock of its process. Another one may run in another process.
     SuspendedExclusive,
+    /// The task has waited for an object store, and takes turns with the other tasks of its process.
+    Overlapping,
 }
 
 /// A pipe that is never written. Python arranges for the kernel to kill its process group when the write end closes.
@@ -114,6 +120,8 @@ impl Process {
             task_jobs: Arc::default(),
             running: AtomicUsize::new(0),
             exclusive_waits: AtomicUsize::new(0),
+            overlapping: AtomicUsize::new(0),
+            last_overlap: AtomicU64::new(0),
             has_abandoned_task: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
             is_running_call: AtomicBool::new(false),
@@ -184,11 +192,34 @@ impl Process {
         let counter = |state| match state {
             TaskState::Running => Some(&self.running),
             TaskState::SuspendedExclusive => Some(&self.exclusive_waits),
+            TaskState::Overlapping => Some(&self.overlapping),
             TaskState::None | TaskState::Suspended => None,
         };
         // In this order, the process never seems free in between.
         counter(new_state).map(|count| count.fetch_add(1, Ordering::Relaxed));
         counter(old_state).map(|count| count.fetch_sub(1, Ordering::Relaxed));
+        if new_state == TaskState::Overlapping {
+            self.last_overlap.store(self.last_task.load(Ordering::Relaxed), Ordering::Relaxed);
+            self.worker.overlap.tasks.fetch_add(1, Ordering::Relaxed);
+        }
+        if old_state == TaskState::Overlapping {
+            self.worker.overlap.tasks.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn is_overlapping(&self) -> bool {
+        self.overlapping.load(Ordering::Relaxed) > 0
+    }
+
+    /// The number of tasks that have started since one began to overlap; `None` if none has.
+    pub(crate) fn tasks_since_overlap(&self) -> Option<u64> {
+        let last_overlap = self.last_overlap.load(Ordering::Relaxed);
+        (last_overlap > 0).then(|| self.last_task.load(Ordering::Relaxed).saturating_sub(last_overlap))
+    }
+
+    /// True if the process takes up a slot.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.is_running() || self.is_overlapping()
     }
 
     /// True if a task is running here and is not suspended.
@@ -241,6 +272,7 @@ impl Process {
         let has_queue = self.worker.memory.as_ref().is_some_and(|memory| memory.has_queue());
         !self.is_retired()
             && !has_queue
+            && !self.worker.overlap.is_active()
             && !self.worker.shared_cores().is_some_and(|cores| cores.is_contended())
             && self.worker.plugins.is_current()
             && self.worker.setup.is_caught_up(&self.setup)

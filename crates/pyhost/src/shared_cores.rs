@@ -71,6 +71,6 @@ fn cores_of(process: &Process) -> u32 {
 /// The cores of the running tasks, without suspended ones and calls of `client.run`.
 fn used_cores(host: &PythonHost) -> u32 {
     let processes = host.live_processes();
-    let running = processes.iter().filter(|process| process.is_running() && !process.is_running_call());
+    let running = processes.iter().filter(|process| process.is_busy() && !process.is_running_call());
     running.map(|process| cores_of(process)).sum()
 }

@@ -30,7 +30,7 @@ use crate::allocation::{allocated_ids, environment};
 use crate::cancellation::GracePeriod;
 use crate::error::HostError;
 use crate::fork_server::{ForkServer, SlotProcess};
-use crate::frame::{Frame, KEEPS_PROCESS, Kind, NOT_FOR_TASKS, PROTOCOL, take_u32};
+use crate::frame::{FOR_STORE, Frame, KEEPS_PROCESS, Kind, NOT_FOR_TASKS, PROTOCOL, take_u32};
 use crate::interpreter::{Interpreter, START_TIMEOUT, parse_handshake_version};
 use crate::memory::WorkerMemory;
 use crate::outcome::Outcome;
@@ -202,6 +202,7 @@ impl Slot {
         let mut hello = crate::worker::describe_local_worker(node);
         hello["protocol"] = json!(PROTOCOL);
         hello["counts_steps"] = json!(true);
+        hello["overlaps_tasks"] = json!(true);
         hello["process_number"] = json!(self.process.worker.native_calls.add_process(&self.process.task_jobs));
         hello["node"] = json!(node.node().hex());
         hello["task_devices"] = json!(allocated_ids(&self.process.allocation, self.process.worker.devices()));
@@ -525,6 +526,8 @@ impl Slot {
                 {
                     self.buffered_results.push_back(frame);
                 }
+                // A copy has no slot to give up, and an isolated task shares its process with no other.
+                Kind::Waits if frame.flags & FOR_STORE != 0 && (self.is_copy || host.is_none()) => {}
                 Kind::Waits if self.is_copy => return Err(HostError::State("it waits for the cluster".to_owned())),
                 Kind::Waits => {
                     waits.open(frame.flags);
@@ -548,6 +551,13 @@ impl Slot {
 
     /// Lets another task run while the current one is suspended, if the frame's flags and the limits allow it.
     fn suspend(&mut self, flags: u16, host: Option<&PythonHost>) {
+        if flags & FOR_STORE != 0
+            && let Some(host) = host
+        {
+            host.exempt_from_task_limit();
+            self.set_state(TaskState::Overlapping);
+            return self.new_sibling().into_iter().for_each(|sibling| host.return_slot(sibling));
+        }
         // Any number of tasks may wait for a lock. Tasks that would exceed the limit stay queued instead of failing.
         if flags & NOT_FOR_TASKS != 0 && host.is_some_and(PythonHost::is_near_task_limit) {
             return;

@@ -13,6 +13,7 @@ use starling_runtime::value::{Encoded, Value};
 use crate::error::HostError;
 use crate::inputs::share_received;
 use crate::outcome::Outcome;
+use crate::overlap::{self, Entry};
 use crate::plugins::sync::sync_blocking;
 use crate::pool::{ProcessRequirement, PythonHost};
 use crate::process::Process;
@@ -20,6 +21,7 @@ use crate::reschedule::{RescheduleRequest, refusal};
 use crate::slot::Slot;
 use crate::speculation::{self, Arguments};
 use crate::state::results::Reference;
+use crate::trailer::Trailer;
 use crate::value::PyValue;
 use crate::worker::PythonWorker;
 
@@ -201,21 +203,31 @@ fn run_in_slot(
     // If the input is on another worker, Python raises the error that says so. Threads share all inputs.
     let pinned =
         Reference::among(inputs).filter(|reference| reference.node == node.node() && PythonHost::threads().is_none());
+    let worker = PythonWorker::of(&node);
     if pinned.is_some() {
-        sync_blocking(host, &node, &PythonWorker::of(&node))?;
+        sync_blocking(host, &node, &worker)?;
     }
+    let mut entry = match requirement {
+        ProcessRequirement::Any if pinned.is_some() || Trailer::of(call, inputs).has_time_limit => Entry::Alone,
+        ProcessRequirement::Any => Entry::MayJoin,
+        _ => Entry::Rerun,
+    };
     let mut reruns = 0;
     loop {
+        let mut admission = overlap::admit(host, &node, &worker, entry)?;
         // If a run fails or unwinds, its slot is dropped, which aborts the task.
-        let mut slot =
-            pinned.map_or_else(|| host.acquire(&node, requirement), |reference| reference.take_process(host))?;
+        let mut slot = match (admission.joined.take(), pinned) {
+            (Some(joined), _) => joined,
+            (None, Some(reference)) => reference.take_process(host)?,
+            (None, None) => host.acquire(&node, requirement)?,
+        };
         if pinned.is_some()
             && let Err(error) = check_devices(slot.process())
         {
             host.return_slot(slot);
             return Err(error);
         }
-        let (set_up, worker) = (slot.run_setup_calls(), Arc::clone(&slot.process().worker));
+        let set_up = slot.run_setup_calls();
         let cores = worker.shared_cores().filter(|_| set_up.is_ok());
         let _cores = match cores.map(|cores| cores.acquire(&mut slot, host)).transpose() {
             Ok(task) => task,
@@ -226,11 +238,13 @@ fn run_in_slot(
         };
         let sharing_host = Some(host).filter(|_| requirement != ProcessRequirement::Isolated);
         let started = set_up.and_then(|()| slot.start(call, inputs, sharing_host));
+        drop(admission);
         match started.and_then(|()| wait(&mut slot, sharing_host, || Some((Arc::clone(call), inputs.to_vec())))) {
             Ok(outcome) => return Ok(finish(outcome, slot, host)),
             Err(error) if reruns < RERUNS_MAX && pinned.is_none() => requirement = rerun_requirement(error, &slot)?,
             Err(error) => return Err(error),
         }
+        entry = if slot.process().tasks_since_overlap().is_some() { Entry::Rerun } else { Entry::Alone };
         reruns += 1;
     }
 }

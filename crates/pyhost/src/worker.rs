@@ -16,11 +16,13 @@ use crate::events::WorkerLog;
 use crate::interpreter::{python_of, version_of};
 use crate::memory::WorkerMemory;
 use crate::native_calls::NativeCalls;
+use crate::overlap::Overlap;
 use crate::plugins::sync::PluginSync;
 use crate::pool::PythonHost;
 use crate::setup::{SetupLog, SetupProgress};
 use crate::shared_cores::SharedCores;
 use crate::speculation::SiblingGroups;
+use crate::store_traffic::StoreTraffic;
 
 /// The maximum number of concurrent out-of-band calls on a worker. Further calls wait.
 const CALLS_MAX: usize = 8;
@@ -34,6 +36,8 @@ pub(crate) struct PythonWorker {
     pub(crate) plugins: PluginSync,
     pub(crate) log: WorkerLog,
     pub(crate) native_calls: NativeCalls,
+    pub(crate) store_traffic: StoreTraffic,
+    pub(crate) overlap: Overlap,
     pub(crate) siblings: SiblingGroups,
     /// `None` without a memory limit, or without processes.
     pub(crate) memory: Option<Arc<WorkerMemory>>,
@@ -53,6 +57,8 @@ impl PythonWorker {
             plugins: PluginSync::default(),
             log: WorkerLog::default(),
             native_calls: NativeCalls::default(),
+            store_traffic: StoreTraffic::default(),
+            overlap: Overlap::default(),
             siblings: SiblingGroups::default(),
             memory,
             shared_cores: OnceLock::new(),

@@ -8,6 +8,7 @@ import { done, model, remaining, unfinished } from "../model";
 import { NativeCalls } from "../native";
 import { Card, FunctionName, Legend, Progress } from "../parts";
 import { Rows } from "../rows";
+import { ObjectStores } from "../stores";
 
 export function JobPage({ data, rest: id }: { data: Overview; rest: string }) {
   const job = data.jobs[id];
@@ -60,6 +61,7 @@ export function JobPage({ data, rest: id }: { data: Overview; rest: string }) {
           )}
         />
       </Card>
+      {model.connection !== "report" && <ObjectStores key={`stores ${id}`} job={id} />}
       {model.connection !== "report" && <NativeCalls key={id} job={id} />}
       <JobGraph id={id} />
     </>

@@ -6,6 +6,7 @@ A slot is a process or thread that runs one task at a time for a worker.
 from __future__ import annotations
 
 import contextlib
+import contextvars
 import threading
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final
@@ -21,6 +22,10 @@ functions_by_thread: Final[dict[int, Callable[..., Any]]] = {}
 """The function of each running task."""
 client_threads: Final[set[int]] = set()
 """The threads whose tasks have used a client, a queue, a variable or an event. Such tasks are never resumed."""
+paused_threads: Final[set[int]] = set()
+"""The threads whose tasks wait for an object store, or for their turn to compute."""
+requesting_thread: Final[contextvars.ContextVar[int | None]] = contextvars.ContextVar("requesting_thread", default=None)
+"""Within a request of a known reader or writer, on whichever thread: the thread of its task."""
 process_slot: Slot | None = None
 """Set in a process that a node has started to run tasks."""
 is_forked = False

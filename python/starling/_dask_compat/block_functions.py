@@ -56,8 +56,10 @@ def helper_of(function: Any, name: str) -> Any:
 @functools.cache
 def _spell_helper(function: types.FunctionType, name: str) -> str:
     """Raises `LookupError` unless the module has the helper, and the function refers to it."""
+    # A worker has replaced the code of Dask's readers and writers.
+    codes = function.__code__, getattr(function, "__wrapped__", function).__code__
     for spelling in name, f"_{name}":
-        if spelling in function.__globals__ and spelling in global_names(function.__code__):
+        if spelling in function.__globals__ and any(spelling in global_names(code) for code in codes):
             return spelling
     raise LookupError(f"{function.__module__}.{function.__name__} has no helper {name}")
 

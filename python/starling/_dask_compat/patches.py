@@ -460,6 +460,10 @@ PATCHES: Final[dict[str, Patch]] = {
     "stalled_requests": Patch(
         "sys:meta_path", "repeats a worker's stalled reads through fsspec and Zarr", applied_by="stalled_requests"
     ),
+    "store_waits": Patch(
+        "sys:meta_path", "frees a slot during Dask's remote reads and writes, and limits them", applied_by="store_waits"
+    ),
+    "remote_netcdf": Patch("sys:meta_path", "opens an unpickled netCDF4 file on first use", applied_by="remote_netcdf"),
     "import_finder": Patch("sys:meta_path", "applies patches when a package is imported", applied_by="import_hooks"),
     "stand_in": Patch(
         "sys:modules",

@@ -191,7 +191,7 @@ def _wrap(owner: Any, name: str, wrapper: Wrapper, in_place: bool) -> None:
     elif isinstance(owner, functools.cached_property):
         setattr(owner, name, _bind(wrapper, function, function))
     elif in_place and isinstance(function, types.FunctionType) and function.__closure__ is None:
-        _replace_code(function, wrapper)
+        replace_code(function, wrapper)
     else:
         # Other modules of the package have imported the function by name.
         package, wrapped = owner.__name__.partition(".")[0], _bind(wrapper, function, function)
@@ -213,7 +213,7 @@ def _inherited(owner: Any, name: str) -> Callable[..., Any]:
     return lambda self, /, *args, **kwargs: getattr(super(owner, self), name)(*args, **kwargs)
 
 
-def _replace_code(function: types.FunctionType, wrapper: Wrapper) -> None:
+def replace_code(function: types.FunctionType, wrapper: Wrapper) -> None:
     """Changes the function object itself, so that every reference to it leads to the wrapper."""
     original = types.FunctionType(function.__code__, function.__globals__, function.__name__, function.__defaults__)
     original.__kwdefaults__ = function.__kwdefaults__

@@ -50,7 +50,7 @@ _STORES: Final = {
     "zarr.LocalStore": Repeat.TASK,
     "zarr.ObjectStore": Repeat.REQUEST,
 }
-_XARRAY_ADAPTERS: Final = (
+XARRAY_ADAPTERS: Final = (
     "xarray.CopyOnWriteArray",
     "xarray.ImplicitToExplicitIndexingAdapter",
     "xarray.LazilyIndexedArray",
@@ -129,7 +129,7 @@ def _classify_file(file: Any) -> Repeat:
 
 def _classify_variable(wrapper: Any, name: str) -> Repeat:
     """xarray has several wrappers around a variable of a file."""
-    if name in _XARRAY_ADAPTERS:
+    if name in XARRAY_ADAPTERS:
         return _classify(wrapper.array)
     if name == "xarray.ElementwiseFunctionArray":
         decoder = getattr(wrapper.func, "func", wrapper.func)

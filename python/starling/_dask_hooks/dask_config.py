@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
-from starling._dask_compat import held_files, import_hooks, patching, releases
+from starling._dask_compat import held_files, import_hooks, patching, releases, remote_netcdf
 from starling._dask_hooks import allocations, dask_clients, entry_points, file_locks
 from starling._dask_hooks.scheduler import _Scheduler as _Scheduler
 from starling._settings import config, nodes
@@ -50,6 +50,7 @@ def install_patches() -> None:
     patching.modify("named_schedulers", lambda schedulers: schedulers.setdefault("starling", _Scheduler()))
     patching.attach_all(allocations.WRAPPERS | entry_points.WRAPPERS | file_locks.WRAPPERS)
     held_files.install(is_worker=False)
+    remote_netcdf.install()
 
 
 def worker_environment(overrides: Mapping[str, Any] | None = None) -> dict[str, str]:

@@ -36,6 +36,7 @@ _INTERNAL_TOPICS: Final = (
     RESUME_TOPIC,
     event_format.JOURNAL_TOPIC,
     event_format.NATIVE_CALLS_TOPIC,
+    event_format.STORE_TRAFFIC_TOPIC,
 )
 _EVENTS_MAX: Final = 1000
 _CLOSE_SECONDS: Final = 3.0

@@ -15,6 +15,8 @@ JOURNAL_TOPIC: Final = "starling.python.journal"
 """The topic on which a worker reports that it has stopped saving results."""
 NATIVE_CALLS_TOPIC: Final = "starling.python.native-calls"
 """The topic on which workers publish their counts of native calls, as JSON."""
+STORE_TRAFFIC_TOPIC: Final = "starling.python.store-traffic"
+"""The topic on which workers publish their traffic with object stores, as JSON."""
 _BATCH: Final = "starling.python"
 _MESSAGE_BYTES_MAX: Final = 48_000
 _TOPIC_BYTES_MAX: Final = 256

@@ -32,6 +32,10 @@ def pin(result: Any, reason: str, node: str) -> bytes:
     return pickle.dumps(LoadsAs(_resolve, id, reason[:_REASON_MAX]), 5) + bytes.fromhex(node) + id + _SUFFIX
 
 
+def has_any() -> bool:
+    return bool(_results)
+
+
 def unpin(ids: bytes) -> None:
     """Drops the results that an UNPIN names."""
     for at in range(0, len(ids) if _results else 0, _ID_BYTES):

@@ -83,6 +83,8 @@ KEEPS_PROCESS: Final = 16
 """The flag of a WAITS during which no other task may begin in this process."""
 SECEDES: Final = 32
 """The WAITS and GOES_ON flag for a task that has seceded, and so keeps running."""
+FOR_STORE: Final = 64
+"""Beside `SECEDES`: the task waits for an object store, and takes turns with the other tasks of its process."""
 
 HEADER: Final = struct.Struct("<IBBHQ")
 _HEADER_BYTES: Final = HEADER.size

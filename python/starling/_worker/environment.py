@@ -18,10 +18,11 @@ from starling import _distributed
 from starling._clusters.deploy import program as program_module
 from starling._clusters.deploy.program import IMPORTS_VARIABLE, MAIN_IN_TASKS, Program
 from starling._core import open_clients
-from starling._dask_compat import held_files, import_hooks, patching
+from starling._dask_compat import held_files, import_hooks, patching, remote_netcdf
 from starling._protocol.call_format import StandIn
 from starling._settings import nodes
 from starling._worker.stalled_requests import hooks as request_hooks
+from starling._worker.store_waits import hooks as store_hooks
 
 
 @contextlib.contextmanager
@@ -36,6 +37,8 @@ def preparing() -> Iterator[None]:
     nodes.apply_to_process()
     import_hooks.after_import("multiprocessing.reduction", _send_by_value)
     held_files.install(is_worker=True)
+    remote_netcdf.install()
+    store_hooks.install()
     request_hooks.install()
     has_real = "distributed" in sys.modules or importlib.util.find_spec("distributed") is not None
     if has_real:

@@ -12,7 +12,7 @@ import select
 import socket
 import threading
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from starling import _os
@@ -86,6 +86,9 @@ class EventSocket:
     def report_native_calls(self, process: int, task: int, calls: Sequence[object]) -> None:
         """Unlike with an event, the task's result does not wait for this."""
         self._write({"native_calls": {"process": process, "task": task, "calls": calls}})
+
+    def report_store_traffic(self, process: int, task: int, counters: Mapping[str, float]) -> None:
+        self._write({"store_traffic": {"process": process, "task": task, "counters": counters}})
 
     def flush(self) -> None:
         """Waits until the cluster has received everything sent, so that a task's events arrive before its result."""

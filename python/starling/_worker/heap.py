@@ -7,6 +7,7 @@ Only glibc has these settings.
 from __future__ import annotations
 
 import ctypes
+import functools
 import os
 import sys
 from typing import Final
@@ -24,6 +25,7 @@ _LIMIT_PER_PROCESS_MIN: Final = 10**9
 """Below this limit, glibc's dynamic thresholds are kept. They cause fewer page faults than small fixed ones."""
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
+_M_ARENA_MAX: Final = -8
 
 _IS_GLIBC: Final = not IS_PORTABLE and hasattr(libc, "gnu_get_libc_version")
 
@@ -38,6 +40,13 @@ def keep_freed_memory(memory_limit: int | None, processes: int) -> None:
         share = _RETAINED_BYTES_MAX if memory_limit is None else memory_limit // (processes * _RETAINED_DIVISOR)
         libc.mallopt(_M_TRIM_THRESHOLD, min(share, _RETAINED_BYTES_MAX))
         libc.mallopt(_M_MMAP_THRESHOLD, _RETAINED_BYTES // 2)
+
+
+@functools.cache
+def share_arenas() -> None:
+    """Gives further threads no arenas of their own, each of which would retain its freed memory."""
+    if _IS_GLIBC and "MALLOC_ARENA_MAX" not in os.environ:
+        libc.mallopt(_M_ARENA_MAX, 1)
 
 
 def release_freed_memory() -> None:

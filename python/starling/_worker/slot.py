@@ -10,16 +10,16 @@ import contextvars
 import ctypes
 import functools
 import json
+import math
 import os
 import platform
-import queue
 import select
 import socket
 import sys
 import threading
 import traceback
 import types
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from starling import errors
@@ -43,6 +43,7 @@ from starling._worker import (
     stack_history,
 )
 from starling._worker.actor_host import ActorHost
+from starling._worker.call_threads import CallThreads
 from starling._worker.events import notify_sender, to_node
 from starling._worker.failures import raised_frame, reschedule_request
 from starling._worker.prefetch import Call, PrefetchBuffer
@@ -55,6 +56,7 @@ from starling.plugins._preload import Preload
 if TYPE_CHECKING:
     from starling._resume.recording import Recording
     from starling._worker.environment_processes import EnvironmentProcesses
+    from starling._worker.store_waits.turns import Turns
     from starling.client import Client
 _SLOT_FRAME_KINDS: Final = (wire.HELLO, wire.CANCEL, wire.INPUT, wire.INPUTS, wire.RUN, wire.INVOKE, wire.UNPIN)
 """The frame kinds addressed to the slot itself, rather than to a client inside it."""
@@ -67,8 +69,8 @@ on_behalf_of: Final[contextvars.ContextVar[int]] = contextvars.ContextVar("on_be
 
 
 class Slot:
-    """Runs the tasks received over the connection, one at a time. While a task is blocked on other tasks, the next one
-    starts on another thread."""
+    """Runs the tasks received over the connection, one at a time. While a task is blocked on other tasks or waits for
+    an object store, the next one starts on another thread."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -78,9 +80,8 @@ class Slot:
         self._running: dict[int, int] = {}
         # Until a task uses a client, the main thread reads the connection itself, which saves a context switch per
         # task.
-        self._calls: queue.SimpleQueue[Call | None] | None = None
-        # The number of threads that wait for a call.
-        self._idle_threads = 0
+        self._threads: CallThreads | None = None
+        self._session: Session | None = None
         self._client: Client | None = None
         # The node queues the next tasks here while one is running. The shared memory arrives before the span pipe.
         self._prefetch: PrefetchBuffer | None = None
@@ -96,6 +97,8 @@ class Slot:
         self._preload_variables: dict[str, str] = {}
         self._environments: EnvironmentProcesses | None = None
         self.worker = Worker({})
+        self.turns: Turns | None = None
+        """Set once a task has used an object store."""
         self.invoke: Callable[[Frame], None] | None = None
         """In an actor's process: handles its calls."""
 
@@ -104,14 +107,17 @@ class Slot:
         self._preload()
         self._connection.put(wire.HELLO, 0, hello().encode())
         self._connection.flush()
-        while self._calls is None:
+        while self._threads is None:
             if self._prefetch is not None and self._wait_for_prefetched(self._prefetch):
-                self._prefetch.serve(self._run, self._connection.write, lambda: self._calls is None)
+                self._prefetch.serve(self._run, self._connection.write, lambda: self._threads is None)
             elif frames := self._connection.receive():
                 self._handle_frames(frames)
             else:
                 return
-        self._serve_calls(self._calls, is_main=True)
+        if self.turns is not None:
+            # A prefetched task has started the threads.
+            self.turns.end()
+        self._threads.serve_on_main_thread()
 
     def _preload(self) -> None:
         """Runs the preload scripts. They need the node's handshake, whose last frame carries the event socket."""
@@ -135,24 +141,15 @@ class Slot:
         """Handles frames from the socket, and runs the tasks among them."""
         for frame in frames:
             if call := self._handle_frame(frame):
-                self._connection.write(*self._run(*call))
+                self._run_and_report(call)
 
-    def _serve_calls(self, calls: queue.SimpleQueue[Call | None], is_main: bool) -> None:
-        while True:
-            # An exception that was meant for a cancelled task may come too late for it.
-            with contextlib.suppress(errors.FutureCancelledError):
-                with self._lock:
-                    if self._idle_threads and not is_main:
-                        return
-                    self._idle_threads += 1
-                call = _next_call(calls)
-                with self._lock:
-                    self._idle_threads -= 1
-                if call is None:
-                    return calls.put(None)
-                self._connection.write(*self._run(*call))
-                # It may hold shared memory.
-                del call
+    def _run_and_report(self, call: Call) -> None:
+        try:
+            self._connection.write(*self._run(*call))
+        finally:
+            # Only now: if the next task crashed the process before that report, this one would run again.
+            if self.turns is not None:
+                self.turns.end()
 
     def _handle_frame(self, frame: Frame) -> Call | None:
         """Handles a frame from the node. Returns a call once it has arrived with all its inputs."""
@@ -196,15 +193,21 @@ class Slot:
             for connection in (self._prefetch.spans, self._connection):
                 self._poller.register(connection.fileno(), select.POLLIN)
         elif frame.kind == wire.CANCEL:
-            for thread, number in list(self._running.items()):
-                if number == frame.number:
-                    raised = ctypes.py_object(errors.FutureCancelledError)
-                    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), raised)
-                    if self._client is not None:
-                        self._client._session.interrupt(thread)
+            if self.turns is None:
+                self._interrupt(frame.number)
+            else:
+                self.turns.cancel(frame.number, functools.partial(self._interrupt, frame.number))
             # Without this acknowledgement, the node kills this process.
             self._connection.post(wire.GOES_ON, frame.number)
         return None
+
+    def _interrupt(self, task: int) -> None:
+        for thread, number in list(self._running.items()):
+            if number == task:
+                raised = ctypes.py_object(errors.FutureCancelledError)
+                ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), raised)
+                if self._client is not None:
+                    self._client._session.interrupt(thread)
 
     def _run(self, number: int, call: Received, inputs: list[Received]) -> tuple[bytes, int]:
         """Runs a task on this thread. Returns the completion frame and its descriptor."""
@@ -223,6 +226,8 @@ class Slot:
             job_signals.received.clear()
         recording = None
         try:
+            if self.turns is not None:
+                self.turns.begin(number)
             flags = whole_call[2] if isinstance(whole_call, bytes) else whole_call.peek(2) or 0
             if flags & call_bundles.HAS_BUNDLE and (attachment := call_bundles.attachment_of(call, inputs)):
                 bundle = received_bundles.resolve(attachment.encoded)
@@ -256,6 +261,42 @@ class Slot:
                 shared_arrays.release()
             if to_node.needs_flush:
                 to_node.flush()
+            if self._threads is not None:
+                self._threads.mark_idle()
+            elif self.turns is not None:
+                self.turns.end()
+
+    @property
+    def memory_share(self) -> float:
+        """This process's share of its worker's memory limit, in bytes."""
+        return (self.worker.memory_limit or math.inf) / max(1, self.worker.nthreads)
+
+    @property
+    def node_knows_overlap(self) -> bool:
+        """A node before protocol 13 takes a task that waits for a store as one that has seceded."""
+        return "overlaps_tasks" in self._hello
+
+    def start_turns(self, turns_class: type[Turns]) -> Turns | None:
+        """From now on tasks take turns, beginning with the one on this thread. The child for an environment has none,
+        since the next task may run in another."""
+        if self.turns is None and "first_number" not in self._hello and len(self._running) == 1:
+            turns = turns_class(self._report_store_wait, self.memory_share)
+            turns.begin(self._running[threading.get_ident()])
+            self.turns = turns
+        return self.turns
+
+    def _report_store_wait(self, kind: int, task: int) -> None:
+        heap.share_arenas()
+        with self._lock:
+            self._start_session()
+        self._connection.post(kind, task, flags=wire.FOR_STORE | wire.SECEDES | wire.NOT_FOR_TASKS)
+
+    def traffic_reporter(self) -> Callable[[Mapping[str, float]], None] | None:
+        """Reports counters for the job of the task on this thread. Any thread may call the result."""
+        task = self._running.get(threading.get_ident())
+        if self._process_number is None or task is None:
+            return None
+        return functools.partial(events.current().report_store_traffic, self._process_number, task)
 
     def report_step(self) -> None:
         """See `task_keys.report_step`."""
@@ -294,8 +335,8 @@ class Slot:
         if frame.kind == wire.STEP:
             return self._connection.write(wire.encode_frame(frame), -1)
         self.client()
-        if frame.kind == wire.WAITS:
-            self._prepare_for_next_task(frame.flags)
+        if frame.kind == wire.WAITS and self.turns is not None:
+            self.turns.block(frame.number, frame.flags)
         self._connection.send(wire.encode_frame(frame), frame.descriptor)
 
     def forked(self) -> None:
@@ -314,15 +355,20 @@ class Slot:
             if self._client is None:
                 if not self._running:
                     raise ValueError("no task runs in this process: use the client only while one does")
-                session = Session(self._connection, self._hello.get("first_number", 1))
-                session.code.is_in_task = True
-                session.before_waiting = self._report_blocked
-                self._calls = queue.SimpleQueue()
-                # Prefetching stops here. The first client frame signals that to the node.
-                self._connection.post(wire.RELEASE, 0)
-                threading.Thread(target=self._read, args=(session, self._calls), daemon=True).start()
-                self._client = open_clients.client_class._of_session(session)
+                self._client = open_clients.client_class._of_session(self._start_session())
             return self._client
+
+    def _start_session(self) -> Session:
+        """From now on a thread reads the connection, so that tasks can begin while others wait. Needs the lock."""
+        if self._session is None:
+            session = self._session = Session(self._connection, self._hello.get("first_number", 1))
+            session.code.is_in_task = True
+            session.before_waiting = self._report_blocked
+            self._threads = CallThreads(self._run_and_report)
+            # Prefetching stops here. The first client frame signals that to the node.
+            self._connection.post(wire.RELEASE, 0)
+            threading.Thread(target=self._read, args=(session, self._threads), daemon=True).start()
+        return self._session
 
     def start_actor(self, name: str, make: Callable[[], Any]) -> ActorInfo:
         """Turns this slot into the host of an actor."""
@@ -337,40 +383,38 @@ class Slot:
             thread.exits.callback(setattr, self, "invoke", None)
         return host.info
 
-    def _read(self, session: Session, calls: queue.SimpleQueue[Call | None]) -> None:
+    def _read(self, session: Session, threads: CallThreads) -> None:
         try:
             while frames := self._connection.receive():
                 for frame in frames:
                     if frame.kind in _SLOT_FRAME_KINDS and (call := self._handle_frame(frame)):
-                        calls.put(call)
+                        threads.submit(call)
                 replies = [frame for frame in frames if frame.kind not in _SLOT_FRAME_KINDS]
                 if self._environments is not None:
                     self._environments.pass_replies(replies)
                 session.handle(replies)
                 # They may hold large values.
                 del replies
+                call = None
         finally:
-            calls.put(None)
+            threads.close()
             session.lose("the node of this task has exited")
 
     def _report_blocked(self, flags: int) -> Callable[[], None] | None:
         """Reports a blocked task to the node, which then sends another. Returns the callback that reports its
         resumption."""
         running = dict(self._running)
+        for thread in task_context.paused_threads.copy():
+            running.pop(thread, None)
         # Any other thread is attributed to the most recent task.
         task = running.get(on_behalf_of.get(threading.get_ident())) or max(running.values(), default=None)
         if task is None:
             return None
-        self._prepare_for_next_task(flags)
+        if self.turns is not None:
+            self.turns.block(task, flags)
         self._connection.post(wire.WAITS, task, flags=flags)
 
         return lambda: self._connection.post(wire.GOES_ON, task, flags=flags & wire.SECEDES)
-
-    def _prepare_for_next_task(self, flags: int) -> None:
-        """Starts a thread for the task that the node may send after a WAITS with these flags."""
-        if not self._idle_threads and not flags & wire.KEEPS_PROCESS:
-            arguments = (self._calls, False)
-            threading.Thread(target=self._serve_calls, args=arguments, name="starling-task", daemon=True).start()
 
 
 def _report_step() -> None:
@@ -379,15 +423,6 @@ def _report_step() -> None:
 
 
 task_keys.report_step = _report_step
-
-
-def _next_call(calls: queue.SimpleQueue[Call | None]) -> Call | None:
-    """Waits for the next task, in a process that has a client."""
-    try:
-        return calls.get(timeout=heap.IDLE_SECONDS)
-    except queue.Empty:
-        heap.release_freed_memory()
-        return calls.get()
 
 
 @functools.cache

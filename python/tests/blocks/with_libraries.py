@@ -320,7 +320,7 @@ def test_a_reader_of_zarr_checks_its_first_block(kind, fault, tmp_path, monkeypa
 
 
 def test_the_error_of_a_store_is_that_of_the_read(tmp_path, monkeypatch):
-    async def refuse(store, key):
+    async def refuse(store, key, byte_range):
         raise PermissionError(key)
 
     array = zarr.create_array(open_store("obstore", tmp_path / "x")[0], data=np.ones(10))
@@ -342,17 +342,18 @@ def test_a_task_requests_its_next_chunks_ahead_up_to_a_bound(tmp_path, monkeypat
     array[:] = np.arange(16_000).reshape(320, 50)
     request, in_flight = fetching._request, [0]
 
-    async def slow(store, key):
+    async def slow(store, key, byte_range):
         in_flight.append(in_flight[-1] + 1)
-        await asyncio.sleep(0.01)
+        await asyncio.sleep(0.1)
         in_flight.append(in_flight[-1] - 1)
-        return await request(store, key)
+        return await request(store, key, byte_range)
 
     monkeypatch.setattr(fetching, "_request", slow)
     np.testing.assert_array_equal(compute(da.from_zarr(array).max(0))[0], array[-1])
     assert (max(in_flight), len(in_flight)) == (4, 1 + 2 * 32)
+    monkeypatch.setattr(fetching, "_AHEAD_MAX", 9)
     np.testing.assert_array_equal(call(da.core.getter, array, (slice(None),) * 2), array[:])
-    assert max(in_flight) == min(fetching._AHEAD_MAX + 1, zarr.config.get("async.concurrency"))
+    assert max(in_flight) == 9
 
 
 @pytest.mark.parametrize("faults", [["stall"], ["stall", "stall"], ["stall", "raise"]], ids=" ".join)
@@ -361,9 +362,9 @@ def test_a_request_that_stalls_is_repeated_and_then_cancelled(faults, tmp_path, 
     array[:] = np.arange(4_000).reshape(80, 50)
     request, remaining, ended = fetching._request, list(faults), threading.Semaphore(0)
 
-    async def faulty(store, key):
+    async def faulty(store, key, byte_range):
         if not key.endswith("7/0") or not remaining:
-            return await request(store, key)
+            return await request(store, key, byte_range)
         try:
             await asyncio.sleep(1e6 if remaining.pop(0) == "stall" else 0)
             raise ConnectionError

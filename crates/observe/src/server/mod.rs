@@ -181,6 +181,7 @@ fn router(server: Arc<ServerState>) -> Router {
         .route("/api/v1/tasks/{task}", get(handlers::task))
         .route("/api/v1/jobs/{job}/graph", get(handlers::graph))
         .route("/api/v1/jobs/{job}/native-calls", get(summaries::native_calls))
+        .route("/api/v1/jobs/{job}/store-traffic", get(summaries::store_traffic))
         .route("/api/v1/outputs", get(handlers::outputs))
         .route("/api/v1/outputs/largest", get(largest::largest))
         .route("/api/v1/exchanges", get(handlers::exchanges))

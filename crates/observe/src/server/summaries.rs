@@ -1,7 +1,7 @@
 //! The summaries that Python clients publish: where the steps of data frames ran, and what a run has resumed.
 //!
 //! Each kind has a topic, whose events hold JSON messages. `python/starling/_diagnostics/summaries.py` writes them.
-//! Workers publish their counts of native calls in the same form, in `crates/pyhost/src/native_calls.rs`.
+//! Workers publish in the same form, in `native_calls.rs` and `store_traffic.rs` of `crates/pyhost/src/`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,6 +19,9 @@ use crate::source::SourceError;
 const COMPUTATIONS_TOPIC: &str = "starling.python.computations";
 const RESUME_TOPIC: &str = "starling.python.resume";
 const NATIVE_CALLS_TOPIC: &str = "starling.python.native-calls";
+const STORE_TRAFFIC_TOPIC: &str = "starling.python.store-traffic";
+/// A worker publishes its traffic every 3 to 4 s. If it is so far behind the others, it has had none since.
+const STORE_TRAFFIC_AGE_MS_MAX: u64 = 5_000;
 /// The number of events that are read from the end of a topic.
 const EVENTS_MAX: u64 = 100;
 /// The same for a topic to which each worker logs. A topic keeps no more.
@@ -68,6 +71,46 @@ pub(super) struct CallCount {
     outcome: String,
     reason: String,
     count: u64,
+}
+
+/// One worker's latest traffic for a job.
+#[derive(Debug, Deserialize)]
+struct WorkerTraffic {
+    job: u32,
+    worker: String,
+    rates: StoreTraffic,
+}
+
+/// The traffic with object stores, as means over a few seconds.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) struct StoreTraffic {
+    /// The slots whose tasks have used a store.
+    slots: u32,
+    /// Those of them that had nothing to compute meanwhile.
+    waiting_slots: f64,
+    requests_in_flight: f64,
+    read_bytes_per_second: f64,
+    written_bytes_per_second: f64,
+    throttled_per_second: f64,
+}
+
+/// A row for each worker that took part in the job's latest traffic, the latest first.
+pub(super) async fn store_traffic(
+    State(server): State<Arc<ServerState>>,
+    Path(job): Path<u32>,
+) -> Result<Json<Vec<Timestamped<StoreTraffic>>>, SourceError> {
+    let events = server.watcher.source().last_events(STORE_TRAFFIC_TOPIC, WORKER_EVENTS_MAX).await?;
+    let mut seen = BTreeSet::new();
+    let mut rows: Vec<Timestamped<StoreTraffic>> = Vec::new();
+    for Timestamped { at_ms, summary } in decode::<WorkerTraffic>(events) {
+        if rows.first().is_some_and(|latest| latest.at_ms.saturating_sub(at_ms) > STORE_TRAFFIC_AGE_MS_MAX) {
+            break;
+        }
+        if summary.job == job && seen.insert(summary.worker) {
+            rows.push(Timestamped { at_ms, summary: summary.rates });
+        }
+    }
+    Ok(Json(rows))
 }
 
 pub(super) async fn native_calls(

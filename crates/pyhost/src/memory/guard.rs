@@ -110,7 +110,7 @@ impl WorkerGuard {
         let headroom = memory.worker.bytes_max().saturating_sub(usage.total);
         let growth = GROWTH_BYTES_PER_US * processes.len().max(1) as u64;
         // An idle process may get a task at any moment, but one near the limit must not keep this thread awake.
-        let is_busy = excess > 0 || processes.iter().any(|process| process.is_running());
+        let is_busy = excess > 0 || processes.iter().any(|process| process.is_busy());
         let interval_min = if is_busy { POLL_INTERVAL_MIN } else { 10 * POLL_INTERVAL_MIN };
         Duration::from_micros(headroom / growth).clamp(interval_min, POLL_INTERVAL_MAX)
     }

@@ -96,7 +96,7 @@ impl WorkerMemory {
             memory.nbytes.load(Ordering::Relaxed).max(memory.expected_bytes.load(Ordering::Relaxed))
         };
         let is_busy = |process: &Arc<Process>| {
-            let has_task = process.is_running() || process.memory.expected_bytes.load(Ordering::Relaxed) > 0;
+            let has_task = process.is_busy() || process.memory.expected_bytes.load(Ordering::Relaxed) > 0;
             has_task && !process.is_running_call()
         };
         let used_bytes: u64 = processes.iter().map(size).sum();

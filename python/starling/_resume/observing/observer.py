@@ -206,7 +206,7 @@ def _report_from_helper_thread(
     frame: FrameType | None, is_worker: bool, action: str, name: str, details: tuple[Any, ...]
 ) -> None:
     """Such a thread, as Zarr's, works for one of the running tasks. In a client, it may also be the script's."""
-    tasks, frames = list(running.items()), sys._current_frames()
+    tasks, frames = _possible_owners(), sys._current_frames()
     # This frame would refer to itself, and so keep the tasks' variables and their open files.
     del frames[threading.get_ident()]
     for thread, task in tasks:
@@ -219,6 +219,14 @@ def _report_from_helper_thread(
             _report_to(task, caller, action, name, details)
         else:
             _report_to(task, caller, "refuse", "runs while another thread writes files", ())
+
+
+def _possible_owners() -> list[tuple[int, Task]]:
+    """The tasks that this helper thread may work for, each with its own thread."""
+    requester = task_context.requesting_thread.get()
+    if requester is not None:
+        return [(thread, task) for thread, task in running.copy().items() if thread == requester]
+    return [(thread, task) for thread, task in running.copy().items() if thread not in task_context.paused_threads]
 
 
 def _report_to(task: Task, caller: Caller | None, action: str, name: str, details: tuple[Any, ...]) -> None:

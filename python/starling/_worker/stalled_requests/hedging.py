@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 
 from starling import _os
 from starling._dask_compat.sources import Repeat, repeat_for
-from starling._worker.stalled_requests import limits
+from starling._worker.store_waits import limits
 
 _Response = TypeVar("_Response")
 

@@ -63,10 +63,13 @@ def _wrap(target: _Target, module: types.ModuleType) -> None:
 
 def _with_hedging(original: _Read, target: _Target) -> _Read:
     from starling._worker.stalled_requests.hedging import hedged
+    from starling._worker.store_waits.requests import limited
 
     @functools.wraps(original)
     async def read(self: Any, *args: object, **kwargs: object) -> object:
         source = self if target.blocking_name is None else self.fs
-        return await hedged(lambda: original(self, *args, **kwargs), source, target)
+        request = functools.partial(original, self, *args, **kwargs)
+        # The wait for the limit is no stall.
+        return await limited(lambda: hedged(request, source, target), source)
 
     return read

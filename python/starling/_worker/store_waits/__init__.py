@@ -1,0 +1,6 @@
+"""A task that waits for an object store holds no slot. `docs/internals/store-waits.md` has the design.
+
+`hooks` wraps the known readers and writers, `waiting` decides whether their task may give up its slot, `turns` lets one
+task of the process compute at a time, and `depth` decides how many may wait. `requests` keeps the requests within the
+user's `limits` and the store's `throttling`, and `traffic` counts them. `clients` adapts the libraries' connections.
+"""

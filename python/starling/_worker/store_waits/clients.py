@@ -1,0 +1,103 @@
+"""Adapts the clients of stores to a process in which many tasks wait. What the user has set stays as it is."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import threading
+import types
+from collections.abc import Callable, Coroutine, Sized
+from typing import Any, TypeAlias
+
+from starling._core import task_context
+from starling._dask_compat import import_hooks
+
+_Method: TypeAlias = Callable[..., Any]
+_AsyncMethod: TypeAlias = Callable[..., Coroutine[Any, Any, object]]
+
+
+def install() -> None:
+    import_hooks.after_import("fsspec.spec", _share_file_systems)
+    wrappers: list[tuple[str, str, str, Callable[[_Method], _Method]]] = [
+        ("aiohttp", "ClientResponse", "start", _reporting_status),
+        ("s3fs.core", "S3FileSystem", "_prepare_config_kwargs", _with_larger_pool),
+        ("s3fs.core", "S3FileSystem", "_cat_file", _without_size_request),
+        ("zarr.storage", "FsspecStore", "set", _limited_upload),
+        ("zarr.storage", "ObjectStore", "set", _limited_upload),
+        ("icechunk.store", "IcechunkStore", "set", _limited_upload),
+    ]
+    for module, owner, name, wrap in wrappers:
+        import_hooks.after_import(module, functools.partial(_wrap_method, owner, name, wrap))
+
+
+def _wrap_method(owner: str, name: str, wrap: Callable[[_Method], _Method], module: types.ModuleType) -> None:
+    cls = getattr(module, owner, None)
+    original = getattr(cls, name, None)
+    if original is not None:
+        setattr(cls, name, wrap(original))
+
+
+class _ThreadingForFsspec:
+    """fsspec keeps a file system for each thread, and each costs a session and its connections. The threads that take
+    turns stand for the main thread."""
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(threading, name)
+
+    def get_ident(self) -> int | None:
+        slot = task_context.process_slot
+        if slot is None or slot.turns is None or slot.turns.current() is None:
+            return threading.get_ident()
+        return threading.main_thread().ident
+
+
+def _share_file_systems(module: types.ModuleType) -> None:
+    vars(module)["threading"] = _ThreadingForFsspec()
+
+
+def _reporting_status(original: _AsyncMethod) -> _AsyncMethod:
+    from starling._worker.store_waits import requests
+
+    @functools.wraps(original)
+    async def start(response: Any, *args: object, **kwargs: object) -> object:
+        started = await original(response, *args, **kwargs)
+        requests.note_status(response.status)
+        return started
+
+    return start
+
+
+def _with_larger_pool(original: _Method) -> _Method:
+    """The default of 10 connections is meant for one task."""
+    from starling._worker.store_waits.limits import REQUESTS_MAX
+
+    @functools.wraps(original)
+    def prepare(file_system: object) -> dict[str, object]:
+        return {"max_pool_connections": REQUESTS_MAX, **original(file_system)}
+
+    return prepare
+
+
+def _without_size_request(original: _AsyncMethod) -> _AsyncMethod:
+    """s3fs first asks for the size of an object, to download one of over 50 MB in parts."""
+    if "max_concurrency" not in inspect.signature(original).parameters:
+        return original
+
+    @functools.wraps(original)
+    async def read(file_system: object, *args: object, **kwargs: object) -> object:
+        if task_context.requesting_thread.get() is not None:
+            kwargs.setdefault("max_concurrency", 1)
+        return await original(file_system, *args, **kwargs)
+
+    return read
+
+
+def _limited_upload(original: _AsyncMethod) -> _AsyncMethod:
+    from starling._worker.store_waits import requests
+
+    @functools.wraps(original)
+    async def upload(store: object, key: str, value: object, *args: object, **kwargs: object) -> object:
+        nbytes = len(value) if isinstance(value, Sized) else 0
+        return await requests.limited(lambda: original(store, key, value, *args, **kwargs), store, nbytes)
+
+    return upload

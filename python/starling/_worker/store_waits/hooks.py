@@ -1,0 +1,39 @@
+"""Wraps the known readers and writers of a worker process, once their modules are imported."""
+
+from __future__ import annotations
+
+import functools
+import types
+from collections.abc import Callable
+
+from starling._dask_compat import import_hooks, patching, remote_access
+from starling._dask_compat.remote_access import RemoteFunction
+from starling._worker.store_waits import clients
+
+
+@functools.cache
+def install() -> None:
+    for target in remote_access.FUNCTIONS:
+        import_hooks.after_import(target.module, functools.partial(_wrap, target))
+    clients.install()
+
+
+def _wrap(target: RemoteFunction, module: types.ModuleType) -> None:
+    function = target.find(module)
+    # With a release that lacks it, its tasks keep their slots.
+    if function is not None:
+        # Rules and records know a function by its identity.
+        patching.replace_code(function, functools.partial(_call, target))
+
+
+def _call(target: RemoteFunction, original: Callable[..., object], /, *args: object, **kwargs: object) -> object:
+    try:
+        access = target.describe(*args, **kwargs)
+    except (AttributeError, LookupError, NotImplementedError, TypeError, ValueError):
+        # This release has other members, or the call itself is about to fail.
+        access = None
+    if access is None:
+        return original(*args, **kwargs)
+    from starling._worker.store_waits.calls import call_without_slot
+
+    return call_without_slot(functools.partial(original, *args, **kwargs), access)

@@ -1,0 +1,139 @@
+"""Decides whether a task may let others run while it waits for a store."""
+
+from __future__ import annotations
+
+import contextlib
+import contextvars
+import json
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from types import FrameType
+from typing import Final
+
+from starling import lock
+from starling._core import task_context
+from starling._dask_compat.remote_access import RemoteAccess
+from starling._protocol import pinned_results, task_keys
+from starling._worker.store_waits import depth, limits
+from starling._worker.store_waits.traffic import traffic
+from starling._worker.store_waits.turns import State, Task, Turns
+
+SETTING: Final = "starling.overlap-io"
+_RUNNERS: Final = ("starling", "dask", "toolz", "contextlib")
+"""The packages whose functions only pass on the calls of a task, and hold no lock meanwhile."""
+_SLOT_MODULE: Final = "starling._worker.slot"
+
+_keeps_slot: Final = contextvars.ContextVar("keeps_slot", default=False)
+_requester: Final[contextvars.ContextVar[Task | None]] = contextvars.ContextVar("requester", default=None)
+
+
+@contextlib.contextmanager
+def keeping_slot() -> Iterator[None]:
+    """For code that holds a lock while it waits, or that must not be overtaken."""
+    token = _keeps_slot.set(True)
+    try:
+        yield
+    finally:
+        _keeps_slot.reset(token)
+
+
+@contextlib.contextmanager
+def requesting() -> Iterator[None]:
+    """Marks the requests that this thread starts as those of a known reader or writer. They inherit its context."""
+    thread_token = task_context.requesting_thread.set(threading.get_ident())
+    task_token = _requester.set(current_task())
+    try:
+        yield
+    finally:
+        _requester.reset(task_token)
+        task_context.requesting_thread.reset(thread_token)
+
+
+def is_requester_cancelled() -> bool:
+    task = _requester.get()
+    return task is not None and task.cancelled_at is not None
+
+
+def current_task() -> Task | None:
+    slot = task_context.process_slot
+    return None if slot is None or slot.turns is None else slot.turns.current()
+
+
+def note_access(access: RemoteAccess) -> None:
+    """Precedes requests that are sent before their task waits for them."""
+    turns = _turns_of_process()
+    if turns is not None:
+        turns.is_updated_in_place(access)
+
+
+@contextlib.contextmanager
+def waiting_for_store(access: RemoteAccess) -> Iterator[None]:
+    """Other tasks of this process may compute during the block, which must run no code of the user."""
+    turns = _turns_of_process()
+    task = None if turns is None else turns.current()
+    if task is not None and task.state is State.WAITING:
+        # One known function has called another.
+        yield
+    elif turns is None or task is None or not _may_leave(turns, task, access):
+        with requesting(), traffic.waiting(keeps_turn=True):
+            yield
+    else:
+        task.depth_max = min(task.depth_max, limits.concurrency_limit(access.source))
+        cpu_seconds = time.thread_time()
+        turns.leave(task, access)
+        try:
+            with requesting(), traffic.waiting(keeps_turn=False):
+                yield
+        finally:
+            turns.resume(task, time.thread_time() - cpu_seconds)
+
+
+def _turns_of_process() -> Turns | None:
+    slot = task_context.process_slot
+    if slot is None or task_context.is_forked or threading.get_ident() not in task_keys.calls_by_thread:
+        return None
+    return slot.start_turns(Turns)
+
+
+def _may_leave(turns: Turns, task: Task, access: RemoteAccess) -> bool:
+    # If a neighbour crashed the process after such a write, its task would update the array a second time.
+    if turns.is_updated_in_place(access):
+        return False
+    if _keeps_slot.get() or lock._is_any_held() or _is_within_unknown_function():
+        return False
+    # The cancellation of a task without a slot ends its process.
+    if pinned_results.has_any():
+        return False
+    return task.history is not None or _admit(task)
+
+
+def _admit(task: Task) -> bool:
+    """Checks the options of a task before its first wait."""
+    dask = sys.modules.get("dask")
+    if dask is not None and dask.config.get(SETTING, True) in (False, "off"):
+        return False
+    call = task_keys.calls_by_thread[task.thread][0]
+    key, options = task_keys.key_and_options(call)
+    if key is None or json.loads(options or b"{}").keys() & {"resources", "timeout_ms"}:
+        return False
+    slot = task_context.process_slot
+    task.is_speculative = bool(task_keys.speculation_of(call))
+    # A node before protocol 13 discards the copy of a stalled task if that gives up its slot.
+    if slot is None or (task.is_speculative and not slot.node_knows_overlap):
+        return False
+    task.history = depth.history_of(key)
+    return True
+
+
+def _is_within_unknown_function() -> bool:
+    frame: FrameType | None = sys._getframe()
+    while frame is not None:
+        module = str(frame.f_globals.get("__name__"))
+        if module == _SLOT_MODULE:
+            return False
+        if module.partition(".")[0] not in _RUNNERS:
+            return True
+        frame = frame.f_back
+    return True

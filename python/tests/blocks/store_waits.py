@@ -1,0 +1,341 @@
+"""A task that waits for an object store holds no slot. `check` in this folder has the packages."""
+
+import collections
+import itertools
+import json
+import os
+import threading
+import time
+from urllib.parse import urljoin
+from urllib.request import ProxyHandler, Request, build_opener
+
+import dask
+import dask.array as da
+import dask.dataframe as dd
+import icechunk
+import numpy as np
+import obstore
+import pandas as pd
+import pytest
+import s3fs
+import xarray as xr
+import zarr
+from slow_store import CREDENTIAL, SlowStore, s3_options
+from waiting import until
+
+from starling import Client, get_client
+from starling._worker.store_waits import depth, throttling
+
+pytestmark = pytest.mark.filterwarnings("ignore::PendingDeprecationWarning:rioxarray")
+
+VALUES = np.arange(1, 1 + 16 * 400.0).reshape(16, 400)
+
+
+@pytest.fixture(scope="module")
+def client():
+    """It has one slot, so any two requests at the same time are an overlap. Some tests end its process."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+        patch.setenv("GDAL_DISABLE_READDIR_ON_OPEN", "EMPTY_DIR")
+        with Client(n_workers=1, threads_per_worker=1, dashboard_address="127.0.0.1:0") as client:
+            yield client
+
+
+@pytest.fixture
+def store(client, tmp_path):
+    def forget():
+        depth._history_by_name.cache_clear()
+        throttling.throttle.__init__()
+
+    client.submit(forget, pure=False).result()
+    zarr.create_array(tmp_path / "data/x", data=VALUES, chunks=(1, 400))
+    with SlowStore(tmp_path, 0.03).serving() as store:
+        yield store
+
+
+def open_array(store, library="http", name="x", **options):
+    if library == "s3fs":
+        return zarr.open_array(f"s3://data/{name}", mode="r+", storage_options=s3_options(store.url) | options)
+    target = f"{store.url}/data/{name}"
+    if library == "obstore":
+        target = zarr.storage.ObjectStore(obstore.store.HTTPStore.from_url(target, client_options={"allow_http": True}))
+    return zarr.open_array(target, mode="r", zarr_format=3)
+
+
+def through(function, array):
+    """One task for each block, which ends in a function of the user."""
+    return da.from_zarr(array).map_blocks(function, meta=VALUES[:0])
+
+
+def expect_overlap(store, method="GET"):
+    """Holds the first request until another arrives, however slow the machine is. Returns an event for that."""
+    overlapped = threading.Event()
+    numbers = itertools.count()
+    is_holding = threading.Event()
+
+    def intercept(request):
+        if request.method == method and next(numbers) == 0:
+            is_holding.set()
+            overlapped.wait(20)
+            is_holding.clear()
+        elif request.method == method and is_holding.is_set():
+            overlapped.set()
+
+    store.requests.clear()
+    store.intercept = intercept
+    return overlapped
+
+
+def most_in_flight(store):
+    return max(request.in_flight for request in store.requests if "/c/" in request.path)
+
+
+def exclusively(folder):
+    """A function of blocks that fails if two of its calls overlap, in whichever processes."""
+
+    def run_alone(block):
+        (folder / "running").mkdir()
+        time.sleep(0.005)
+        (folder / "running").rmdir()
+        return block
+
+    return run_alone
+
+
+@pytest.mark.parametrize("native", ["on", "off"])
+@pytest.mark.parametrize("library", ["http", "s3fs", "obstore"])
+def test_reads_overlap_with_one_request_each_and_the_users_function_does_not(store, library, native):
+    result = through(exclusively(store.folder), open_array(store, library))
+    overlapped = expect_overlap(store)
+    with dask.config.set({"starling.native": native}), dask.annotate(speculative=False):
+        np.testing.assert_array_equal(result.compute(), VALUES)
+    assert overlapped.is_set()
+    assert [request.method for request in store.requests] == ["GET"] * 16
+
+
+def icechunk_job(store):
+    repository = icechunk.Repository.create(icechunk.local_filesystem_storage(str(store.folder / "data/ice")))
+    session = repository.writable_session("main")
+    zarr.create_array(session.store, data=VALUES, chunks=(4, 400))
+    session.commit("first")
+    keys = {"access_key_id": CREDENTIAL, "secret_access_key": CREDENTIAL, "region": "us-east-1"}
+    place = {"endpoint_url": store.url, "allow_http": True, "force_path_style": True}
+    remote = icechunk.Repository.open(icechunk.s3_storage(bucket="data", prefix="ice", **keys, **place))
+    return through(lambda block: block, zarr.open_array(remote.readonly_session("main").store, mode="r"))
+
+
+def shards_job(store):
+    zarr.create_array(store.folder / "data/shards", data=VALUES, chunks=(2, 400), shards=(4, 400))
+    return through(lambda block: block, open_array(store, name="shards"))
+
+
+def netcdf_job(store, values=VALUES):
+    for number, part in enumerate(np.split(values, 4)):
+        xr.Dataset({"v": (("t", "x"), part)}).to_netcdf(store.folder / f"data/{number}.nc", engine="h5netcdf")
+    files = [s3fs.S3FileSystem(**s3_options(store.url)).open(f"data/{number}.nc") for number in range(4)]
+    return xr.open_mfdataset(files, engine="h5netcdf", combine="nested", concat_dim="t", parallel=True).v
+
+
+def geotiff_job(store):
+    import rioxarray
+
+    scenes = []
+    for number, part in enumerate(np.split(VALUES, 8)):
+        image = xr.DataArray(part, {"y": [9.0, 7.0], "x": np.arange(400.0)})
+        image.rio.to_raster(store.folder / f"data/{number}.tif")
+        scenes.append(rioxarray.open_rasterio(f"{store.url}/data/{number}.tif", chunks=-1, lock=False).data[0])
+    return da.concatenate(scenes)
+
+
+def parquet_job(store):
+    dd.from_array(VALUES.reshape(-1, 1), 1600, ["v"]).to_parquet(store.folder / "data/rows")
+    return dd.read_parquet("s3://data/rows", storage_options=s3_options(store.url))
+
+
+def csv_job(store):
+    dd.from_array(VALUES.reshape(-1, 1), 1600, ["v"]).to_csv(store.folder / "data/rows", index=False)
+    return dd.read_csv("s3://data/rows/*", storage_options=s3_options(store.url))
+
+
+@pytest.mark.parametrize("job", [icechunk_job, shards_job, netcdf_job, geotiff_job, parquet_job, csv_job])
+def test_the_reads_of_each_format_overlap(store, job):
+    result = job(store)
+    overlapped = expect_overlap(store)
+    with dask.annotate(speculative=False):
+        np.testing.assert_array_equal(np.ravel(result.compute()), VALUES.ravel())
+    assert overlapped.is_set()
+
+
+def test_a_netcdf_file_is_downloaded_once_to_open_it_and_not_taken_for_its_successor(store):
+    values = np.random.default_rng(0).random((16, 20_000))
+    result = netcdf_job(store, values)
+    assert store.sent_bytes < 1.6 * values.nbytes
+    np.testing.assert_array_equal(result.compute(), values)
+    np.testing.assert_array_equal(netcdf_job(store, -values).compute(), -values)
+
+
+@pytest.mark.parametrize("native", ["on", "off"])
+def test_uploads_overlap_and_a_refused_one_fails_its_task(client, store, native):
+    target = open_array(store, "s3fs")
+    source = da.from_array(-VALUES, (1, 400))
+    overlapped = expect_overlap(store, "PUT")
+    with dask.config.set({"starling.native": native}):
+        source.store(target, lock=False)
+        np.testing.assert_array_equal(zarr.open_array(store.folder / "data/x"), -VALUES)
+        assert overlapped.is_set()
+        store.intercept = lambda request: request.path.endswith("c/5/0") and 403
+        futures = client.futures_of(source.store(target, lock=False, compute=False).persist())
+        failed = [future for future in futures if future.exception()]
+    assert [(future.key[1], type(future.exception())) for future in failed] == [(5, PermissionError)]
+
+
+@pytest.mark.parametrize("kind", ["csv", "parquet"])
+def test_the_uploads_of_frames_overlap(store, kind):
+    rows = dd.from_pandas(pd.DataFrame({"v": range(40)}), 4)
+    overlapped = expect_overlap(store, "PUT")
+    hold = store.intercept
+    store.intercept = lambda request: "part" in request.path and hold(request)
+    getattr(rows, f"to_{kind}")("s3://data/rows", storage_options=s3_options(store.url))
+    assert overlapped.is_set()
+    assert len(list(store.folder.glob("data/rows/*"))) == 4
+
+
+def test_writes_to_parts_of_a_chunk_lose_nothing(store):
+    da.from_array(-VALUES[:2], (1, 100)).store(open_array(store, "s3fs"), lock=False)
+    np.testing.assert_array_equal(zarr.open_array(store.folder / "data/x")[:2], -VALUES[:2])
+
+
+def test_nothing_is_read_from_an_array_while_it_is_written(store):
+    array = open_array(store, "s3fs")
+    with dask.annotate(speculative=False):
+        through(lambda block: block + 1, array).store(array, lock=False)
+    np.testing.assert_array_equal(zarr.open_array(store.folder / "data/x"), VALUES + 1)
+    for request, following in itertools.pairwise(store.requests):
+        assert request.method != "PUT" or request.in_flight == following.in_flight == 1
+
+
+def test_a_retry_reads_again_and_only_its_own_chunk(client, store):
+    result = through(lambda block: block, open_array(store))
+    refusals = {"data/x/c/7/0": 403}
+    store.intercept = lambda request: refusals.pop(request.path, None)
+    with dask.annotate(speculative=False):
+        np.testing.assert_array_equal(client.compute(result, retries=1).result(), VALUES)
+    counts = collections.Counter(request.path for request in store.requests if "/c/" in request.path)
+    assert [path for path in counts if counts[path] > 1] == ["data/x/c/7/0"]
+
+
+@pytest.mark.parametrize(
+    "reason", ["lock", "own class", "own function", "unknown store", "timeout", "limit", "setting"]
+)
+def test_a_read_keeps_its_slot(client, store, reason):
+    array = open_array(store)
+
+    class Own:
+        shape, dtype, ndim = VALUES.shape, VALUES.dtype, 2
+
+        def __getitem__(self, index):
+            return array[index]
+
+    if reason == "unknown store":
+        array = zarr.open_array(zarr.storage.WrapperStore(array.store), mode="r", zarr_format=3)
+    elif reason == "limit":
+        array = open_array(store, "s3fs", max_concurrency=1)
+    result = da.from_array(Own() if reason == "own class" else array, (1, 400), lock=reason == "lock", name=False)[:4]
+    if reason == "own function":
+        result = da.arange(4, chunks=1).map_blocks(
+            lambda row: da.core.getter(array, (int(row[0]), slice(1))), dtype="f8"
+        )
+    client.run(dask.config.set, {"starling.overlap-io": reason != "setting"})
+    try:
+        with dask.annotate(speculative=False):
+            client.compute(result, **({"task_timeout": 600} if reason == "timeout" else {})).result()
+    finally:
+        client.run(dask.config.set, {"starling.overlap-io": True})
+    assert most_in_flight(store) == 1
+
+
+@pytest.mark.parametrize("library", ["http", "s3fs", "gdal"])
+def test_a_store_that_throttles_gets_fewer_requests(client, store, library):
+    result = geotiff_job(store) if library == "gdal" else da.from_zarr(open_array(store, library), chunks=(4, 400))
+    numbers = itertools.count()
+    store.intercept = lambda request: (next(numbers) == 3 or request.in_flight > 2) and 503
+    np.testing.assert_array_equal(result.compute(), VALUES)
+    assert client.submit(lambda: throttling.throttle._lowered_to, pure=False).result() <= 8
+
+
+def test_a_task_may_wait_for_the_cluster_after_its_read(store):
+    result = through(lambda block: get_client().submit(np.negative, block).result(), open_array(store))
+    np.testing.assert_array_equal(result.compute(), -VALUES)
+
+
+def test_later_tasks_run_on_the_main_thread(client, store):
+    through(lambda block: block, open_array(store)).compute()
+    names = client.gather(client.map(lambda _: threading.current_thread().name, range(20)))
+    assert set(names) == {"MainThread"}
+
+
+def test_the_dashboard_shows_the_wait_and_a_cancelled_job_sends_no_more(client, store):
+    def get(route):
+        link, _, token = client.dashboard_link.partition("#token=")
+        request = Request(urljoin(link, f"api/v1/{route}"), headers={"Authorization": f"Bearer {token}"})
+        with build_opener(ProxyHandler({})).open(request, timeout=30) as response:
+            return json.load(response)
+
+    def shows_wait():
+        rows = get(f"jobs/{client._session.rpc('publish_native_calls')}/store-traffic")
+        return rows and round(rows[0]["requests_in_flight"]) == 2 and rows[0]["waiting_slots"] > 0.5
+
+    folder = store.folder
+    result = through(lambda block: (folder / "ran").touch(), open_array(store))
+    released = threading.Event()
+    store.intercept = lambda request: not released.wait()
+    store.requests.clear()
+    try:
+        with dask.annotate(speculative=False):
+            future = client.compute(result)
+        until(lambda: store.in_flight == 2 and shows_wait())
+        future.cancel()
+        client.submit(abs, -1, pure=False).result()
+    finally:
+        released.set()
+    until(lambda: store.in_flight == 0)
+    assert len(store.requests) == 2
+    assert not (store.folder / "ran").exists()
+
+
+def test_cancelling_a_task_that_is_stuck_repeats_no_neighbour(client, store):
+    folder = store.folder
+
+    def hang(block):
+        (folder / "hangs").touch()
+        time.sleep(600)
+
+    array = open_array(store)
+    released = threading.Event()
+    store.intercept = lambda request: request.path.endswith("c/0/0") and not released.wait()
+    try:
+        with dask.annotate(speculative=False):
+            neighbour = client.submit(da.core.getter, array, (0,))
+        until(lambda: store.in_flight == 1)
+        stuck = client.submit(hang, None)
+        until((folder / "hangs").exists)
+    finally:
+        released.set()
+    stuck.cancel()
+    np.testing.assert_array_equal(neighbour.result(), VALUES[0])
+    assert sum("/c/" in request.path for request in store.requests) == 1
+
+
+def test_the_neighbours_of_a_crash_run_again_one_at_a_time(store):
+    folder = store.folder
+    run_alone = exclusively(folder)
+
+    def crash_once(block):
+        if not (folder / "crashed").exists():
+            (folder / "crashed").touch()
+            os._exit(1)
+        return run_alone(block)
+
+    result = through(crash_once, open_array(store)).blocks[:2]
+    expect_overlap(store)
+    np.testing.assert_array_equal(result.compute(), VALUES[:2])
