@@ -154,6 +154,7 @@ class ResumableCalls:
                 job.effects.planned.clear()
         job.lineages.record(running)
         if running:
+            job.files.omitted_calls.check_tasks()
             job.files.prepare_unknown_reads()
 
     def _look_up(self, call: _PlannedCall) -> bool:

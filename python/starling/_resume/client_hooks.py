@@ -36,6 +36,7 @@ class ClientHooks(JournalHooks):
         self._job, self._session = job, session
         if not job.has_client:
             job.files = FileTracker(job)
+            job.files.begin()
         job.has_client, job.publish = True, self._publish_summary
 
     def if_active(self) -> JournalHooks:

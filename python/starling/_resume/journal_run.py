@@ -28,7 +28,6 @@ from starling._resume.journal.contents import Contents
 from starling._resume.journal.folder import Folder, LocalFolder, open_folder
 from starling._resume.journal.records import Kind, digest
 from starling._resume.journal.relocation import hash_location
-from starling._resume.journal.runs import Coverage
 from starling._resume.journal.writer import OUTAGE, SYNC_SECONDS, Destination, Writer
 from starling._resume.lease import Lease
 from starling._resume.manifest import Manifest, Program
@@ -159,17 +158,16 @@ class JournalRun:
 
     def _record_dead_run(self) -> None:
         """Its lease is gone now. The record belongs to that run, since this one may stop before it has a manifest."""
-        heartbeat, run = self._lease.dead_run, self.contents.last_run
-        if heartbeat is None or (info := self.contents.runs.get(run)) is None or info.has_records(Coverage.ALL):
+        heartbeat, run = self._lease.last_heartbeat, self.contents.last_run
+        if heartbeat is None or (info := self.contents.runs.get(run)) is None or info.has_all_records:
             return
-        coverage = Coverage.ALL if heartbeat.is_of_this_machine else Coverage.SYNCED
-        info.add_end(heartbeat.time, coverage if self.writer.is_local else Coverage.SOME)
-        self._record_end(run, info.ended, info.coverage)
+        info.add_end(heartbeat, is_complete=True)
+        self._record_end(run, info.ended, is_complete=True)
 
-    def _record_end(self, run: int, ended: float, coverage: Coverage) -> None:
+    def _record_end(self, run: int, ended: float, is_complete: bool) -> None:
         """It has a writer of its own, since it matters most when the journal has reached its limit."""
         writer = Writer(Destination(self.folder.location, run, None), lambda reason: None)
-        writer.append(Kind.END_OF_RUN, records.NO_KEY, records.encode_json([ended, coverage]))
+        writer.append(Kind.END_OF_RUN, records.NO_KEY, records.encode_json([ended, is_complete]))
         writer.end_segment()
 
     def _begin_effects(self) -> None:
@@ -363,7 +361,7 @@ class JournalRun:
             was_saving, self.is_saving = self.is_saving, False
         if was_saving and not self._is_finished:
             if self._has_manifest:
-                self._record_end(self.run, time.time(), Coverage.SOME)
+                self._record_end(self.run, time.time(), is_complete=False)
             warn(f"no more results are saved in the journal {self.root.location}: {reason}. The job continues")
 
     def handle_event(self, event: tuple[float, Any]) -> None:
@@ -423,11 +421,10 @@ class JournalRun:
         observer.scripts.remove(self.script)
         if self.has_client:
             self.files.close()
-        coverage = Coverage.ALL if self.writer.is_local else Coverage.SOME
-        self.append(Kind.END_OF_RUN, records.NO_KEY, records.encode_json([time.time(), coverage]))
+        self.append(Kind.END_OF_RUN, records.NO_KEY, records.encode_json([time.time(), True]))
         self.writer.end_segment()
         if self._has_manifest and not (self.is_saving or self._is_finished):
-            self._record_end(self.run, time.time(), Coverage.SOME)
+            self._record_end(self.run, time.time(), is_complete=False)
         self.is_saving = False
         self.copies.report(is_last=True)
         self.script.warn_of_appends()

@@ -14,7 +14,7 @@ import socket
 import threading
 import time
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from starling._resume.journal.folder import Folder
 from starling.errors import ResumeError
@@ -54,11 +54,6 @@ def seems_expired(lease: dict[str, Any]) -> bool:
     return has_expired(lease) or time.time() - lease["time"] > EXPIRY_SECONDS + _CLOCK_SKEW_SECONDS
 
 
-class Heartbeat(NamedTuple):
-    time: float
-    is_of_this_machine: bool
-
-
 class Lease:
     """Acquired on construction. Raises `ResumeError` if another run renews its lease."""
 
@@ -68,8 +63,8 @@ class Lease:
         self._lock, self._released = threading.Lock(), threading.Event()
         self.write_error: OSError | None = None
         """Set if the file could not be written, as on a full disk. The run may then only read."""
-        self.dead_run: Heartbeat | None = None
-        """The last heartbeat of the run whose lease has expired."""
+        self.last_heartbeat: float | None = None
+        """That of the run whose lease has expired."""
         try:
             self._wait_for_others(announce)
             try:
@@ -106,7 +101,7 @@ class Lease:
             time.sleep(_POLL_SECONDS)
             current = self._others()
         for lease in filter(None, current.values()):
-            self.dead_run = Heartbeat(lease["time"], lease["pid_space"] == _pid_space())
+            self.last_heartbeat = lease["time"]
         self._root.remove([*current, *(f"{name}.tmp" for name in current)])
 
     def _write(self) -> None:

@@ -18,6 +18,7 @@ from starling._dask_compat.graphs import Task
 from starling._graph.graph import Key, OutputSaver, TaskGraph, layer_of
 from starling._graph.lookup import look_up_futures
 from starling._graph.target import Target
+from starling._resume.dask_io.outputs import NO_RECORD
 from starling._resume.fingerprints import identity, rules
 from starling._resume.fingerprints.describing import NOT_A_TASK, Describer
 from starling._resume.fingerprints.hashing import Facts
@@ -239,9 +240,14 @@ class ResumePlan(OutputSaver):
         self._without_request = {key: self._tasks[key][1] for key in (needed if job.is_resuming else self._tasks)}
         writes = {key: it.outputs for key, (_, _, it) in self._tasks.items() if it is not None and it.outputs}
         pending = [output for key in (running if writes else ()) for output in writes.pop(key, ())]
+        if running:
+            job.files.omitted_calls.check_tasks()
         job.files.prepare_writes(pending, list(itertools.chain.from_iterable(writes.values())))
         if running and not (pending or writes):
             job.files.prepare_unknown_reads()
+        elif self._has_user_code and any(output is not NO_RECORD for output in pending):
+            # The records tell only which local targets the user's functions read.
+            job.files.prepare_unknown_reads(only_remote=True)
         reasons.update(obstacles[key] for key in (running if obstacles else ()) if key in obstacles)
         differing = set(filter(self._differs, describer.samples))
         keys = (key for key in (running if differing else ()) if key in differing)

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import functools
 import itertools
-import os
 import sys
 import threading
 import time
@@ -14,15 +12,14 @@ from typing import Any, Final
 from starling._core import task_context
 from starling._protocol.wire import Buffer, Received
 from starling._resume import saving
-from starling._resume.journal import contents, records, save_requests
-from starling._resume.journal.folder import open_folder
+from starling._resume.dask_io import write_hooks
+from starling._resume.journal import records, save_requests
 from starling._resume.journal.records import Kind
 from starling._resume.journal.save_requests import Priority
-from starling._resume.journal.writer import Destination
 from starling._resume.observing import hooks, libraries, observer, stamps
 from starling._resume.observing.accesses import Accesses
 from starling._resume.observing.observer import Unobserved
-from starling.errors import ResumeError
+from starling._resume.task_recorder import TaskRecorder
 
 _FLUSH_AFTER_SECONDS: Final = 0.002
 """The records of a `map` whose tasks are quicker are written in batches."""
@@ -36,12 +33,24 @@ _module_count = 0
 class Recording:
     """It begins with its construction, and ends with :meth:`close`, on the task's thread."""
 
-    __slots__ = ("_accesses", "_call", "_files", "_obstacle", "_request", "_started", "_states", "_stream", "_thread")
+    __slots__ = (
+        "_accesses",
+        "_call",
+        "_files",
+        "_obstacle",
+        "_recorder",
+        "_request",
+        "_started",
+        "_states",
+        "_stream",
+        "_thread",
+    )
 
     def __init__(self, call: Received) -> None:
         self._call, self._request, self._thread = call, save_requests.read(call), threading.get_ident()
         self._stream = saving.saver.stream(self._request.destination)
         self._accesses: Accesses | None = None
+        self._recorder: TaskRecorder | None = None
         self._obstacle: str | None = None
         self._files = save_requests.NO_FILES
         self._states: dict[bytes, list[Any]] = {}
@@ -50,6 +59,7 @@ class Recording:
         task_context.client_threads.discard(self._thread)
         libraries.zarr_writing_threads.discard(self._thread)
         observer.running[self._thread] = self
+        write_hooks.task_thread.set(self._thread)
         self._started = time.perf_counter()
 
     def _prepare_files(self) -> None:
@@ -61,6 +71,12 @@ class Recording:
         except Exception as error:
             self._obstacle = f"the files of a task cannot be examined ({error!r})"
 
+    def recorder(self) -> TaskRecorder:
+        if self._recorder is None:
+            outputs = list(itertools.chain(*self._files.outputs.values()))
+            self._recorder = TaskRecorder(self._stream.writer, self._request, outputs)
+        return self._recorder
+
     def accesses(self) -> Accesses:
         if self._accesses is None:
             flags, folders = self._request.flags, None
@@ -68,13 +84,8 @@ class Recording:
                 # Where a writer that always runs has its files is not known.
                 folders = [it.folder_url for outputs in self._files.outputs.values() for it in outputs] or ["/"]
             may_keep_state = bool(flags & save_requests.MAY_KEEP_STATE)
-            self._accesses = Accesses(self._stream.log, self._request.receipts, may_keep_state, folders)
+            self._accesses = Accesses(self.recorder(), self._request.receipts, may_keep_state, folders)
             self._accesses.guards = self._files.guards
-            written = list(itertools.chain(*self._files.outputs.values()))
-            if self._stream.writer.is_local and any(files.syncs_start for files in written):
-                self._accesses.sync_records = self._stream.writer.sync
-            if any(files.are_new for files in written):
-                self._accesses.check_dataset_file = functools.partial(_refuse_foreign_file, self._request.destination)
         return self._accesses
 
     def stamp_open_files(self) -> None:
@@ -94,10 +105,10 @@ class Recording:
                 Kind.VOLATILE, request.receipts[-records.RECEIPT.size :][: records.KEY_BYTES], obstacle.encode()
             )
         receipts = b"" if obstacle else request.receipts
-        if self._accesses is None:
+        if self._recorder is None:
             writer.append_receipts(self._stream.state(), receipts)
         else:
-            receipts = self._write_execution(self._accesses, receipts, seconds >= _SYNC_AFTER_SECONDS)
+            receipts = self._write_execution(self.accesses(), receipts, seconds >= _SYNC_AFTER_SECONDS)
         if receipts and pieces and request.priority != _NEVER:
             if self._accesses is not None and self._accesses.has_changes:
                 # Without its result, a task runs again, for which its updates would have to be taken back.
@@ -118,9 +129,9 @@ class Recording:
 
     def close(self) -> None:
         """Records what a task has touched before it failed."""
-        if observer.running.pop(self._thread, None) is not None and self._accesses is not None:
-            self._stream.writer.append(Kind.FAILURE, self._accesses.id, b"[]")
-            self._write_execution(self._accesses, b"", False)
+        if observer.running.pop(self._thread, None) is not None and self._recorder is not None:
+            self._stream.writer.append(Kind.FAILURE, self.accesses().id, b"[]")
+            self._write_execution(self.accesses(), b"", False)
             self._stream.writer.flush()
 
     def _find_obstacle(self) -> str | None:
@@ -148,23 +159,11 @@ class Recording:
                 receipts = b""
         if any(None in writes for writes in execution.writes.values()):
             receipts, execution.writes = b"", {}
+        with Unobserved():
+            self.recorder().end_dataset_files(execution.writes)
         execution.state = self._stream.state()
         self._stream.writer.append(Kind.EXECUTION, accesses.id, execution.encode(receipts))
         return receipts
-
-
-def _refuse_foreign_file(encoded_destination: bytes, path: str) -> None:
-    """An existing file may also be that of an earlier attempt of this task."""
-    if not os.path.exists(path):
-        return
-    destination = Destination.decode(encoded_destination)
-    saved = contents.read_job(open_folder(destination.location))
-    if (info := saved.runs.get(destination.run)) is None or info.has_recorded_end:
-        return
-    # The worker's working directory may differ from the client's, which reads like a moved project.
-    begun = {snapshot.path for run, snapshot in saved.dataset_files if run == destination.run}
-    if info.relocation.present_path(path) not in begun:
-        raise ResumeError(f"something else has just written {path}: run the program again, which chooses another name")
 
 
 def _note_native_packages() -> None:
@@ -176,6 +175,7 @@ def _note_native_packages() -> None:
     observer.memory.add((f"{stamps.UNSEEN}the files that {it} opens in native code", "") for it in packages)
 
 
+write_hooks.install()
 if not hooks.is_active:
     hooks.note_earlier_imports()
     hooks.install()

@@ -76,11 +76,6 @@ class _Stream:
                 self.writer.append(Kind.STATE, self._state, state.encode())
             return self._state
 
-    def log(self, kind: Kind, execution: bytes, body: bytes) -> None:
-        """For a record that must survive the process."""
-        self.writer.append(kind, execution, body)
-        self.writer.flush()
-
 
 class Saver:
     """The streams of a process, and its budget."""

@@ -12,6 +12,7 @@ import argparse
 import contextlib
 import os
 import random
+import select
 import signal
 import subprocess
 import sys
@@ -22,6 +23,7 @@ from pathlib import Path
 import resume_jobs
 
 KILLS = 3
+KILL_WAIT_SECONDS = 10
 TIMEOUT_SECONDS = 120
 
 
@@ -37,6 +39,24 @@ def descendants(pid: int) -> list[int]:
     for parent in found:
         found += children.get(parent, [])
     return found
+
+
+def terminate_all(process: subprocess.Popen[bytes]) -> None:
+    """Like Slurm at a time limit: SIGTERM for each process, and SIGKILL for those that linger."""
+    handles = []
+    for pid in descendants(process.pid):
+        with contextlib.suppress(ProcessLookupError):
+            handles.append(os.pidfd_open(pid))
+    for number in (signal.SIGTERM, signal.SIGKILL):
+        for handle in handles:
+            with contextlib.suppress(ProcessLookupError):
+                signal.pidfd_send_signal(handle, number)
+        deadline = time.monotonic() + KILL_WAIT_SECONDS
+        for handle in handles:
+            select.select([handle], [], [], max(0, deadline - time.monotonic()))
+    for handle in handles:
+        os.close(handle)
+    process.wait()
 
 
 def kill_all(process: subprocess.Popen[bytes]) -> None:

@@ -2,10 +2,10 @@
 
     python tests/resume/resume_programs.py [--package FOLDER] [--datasets] FIRST_SEED COUNT
 
-A seed gives a script, its files, and the points at which all its processes are killed. Then the user edits the job, or
-somebody writes to any of its paths, between the runs or during the last. The journal may be on another file system, and
-the project may be copied. `Trial` has a method for each part of the promise. With `--datasets`, the tasks are those of
-`to_parquet` or `to_zarr`, which needs xarray and zarr.
+A seed gives a script, its files, and the points at which all its processes get SIGKILL or SIGTERM.
+Then the user edits the job, or somebody writes to any of its paths, between the runs or during the last. The journal
+may be on another file system, and the project may be copied. `Trial` has a method for each part of the promise. With
+`--datasets`, the tasks are those of `to_parquet` or `to_zarr`, which needs xarray and zarr.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from resume_kills import TIMEOUT_SECONDS, kill_all
+from resume_kills import TIMEOUT_SECONDS, kill_all, terminate_all
 
 PACKAGE = Path(__file__).resolve().parents[2]
 ITEMS = 5
@@ -230,6 +230,7 @@ class Case:
     """`here`, a `copy` of the project, or with the journal on an `other disk`."""
     skips_by_itself: bool
     resets_files: bool
+    ends_by_sigterm: bool
 
     @classmethod
     def generate(cls, seed: int, has_dataset: bool) -> Case:
@@ -267,6 +268,7 @@ class Case:
             place=generator.choice(["here", "here", "copy", "other disk"]),
             skips_by_itself=(consumes and "listdir" in items) or ("renamed file" in writers and ".done" in setup),
             resets_files=("row" in writers and "RESULTS" in setup) or ("new folder" in writers and "rmtree" in setup),
+            ends_by_sigterm=generator.random() < 0.3,
         )
 
     def overwrites(self, name: str) -> bool:
@@ -346,7 +348,7 @@ class Trial:
                 process.wait(TIMEOUT_SECONDS)
         finally:
             if process.poll() is None:
-                kill_all(process)
+                (terminate_all if self.case.ends_by_sigterm else kill_all)(process)
         return Outcome(process.returncode, result.read_text(), messages.read_text(), points.read_text())
 
     def write_as_somebody_else(self) -> None:

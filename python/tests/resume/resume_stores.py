@@ -1,13 +1,16 @@
 """Resumed reads and writes of Zarr stores and rasters, and the tests of `test_resume_files.py` in S3. It needs the
-packages of `upstream/requirements.txt`, and for S3, s3fs and moto[server]. `upstream/check --quick` runs a few cases.
+packages of `upstream/requirements.txt`, and for S3, s3fs and `minio`. `upstream/check --quick` runs a few cases.
 
 pytest tests/resume/resume_stores.py
 """
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
+import socket
+import subprocess
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -24,29 +27,54 @@ import xarray as xr
 import zarr
 from resumed_runs import Runs, Store
 from test_resume_files import (  # noqa: F401
+    empty_dataset,
+    test_a_copy_does_not_continue_a_write_outside_of_it,
     test_a_deleted_dataset_and_a_changed_file_are_written_again,
     test_a_half_finished_to_parquet_continues,
+    test_a_partitioned_append_keeps_a_file_of_another_job_that_has_its_name,
     test_a_series_of_appends_continues,
+    test_an_append_is_not_doubled_after_the_saving_has_stopped,
+    test_an_append_keeps_a_file_that_another_job_writes_during_the_run,
+    test_an_append_keeps_the_files_of_another_job_that_have_its_names,
     test_only_the_tasks_of_changed_files_run_again,
     test_rows_that_move_to_another_partition_are_not_doubled,
     test_text_files_continue,
 )
+from test_resume_outputs import ALL_ROWS, Project
 
 from starling import ResumeError, get_client
 
+SECRET = "only for tests"
 cluster, runs = resumed_runs.cluster, resumed_runs.runs
 pytestmark = pytest.mark.filterwarnings("ignore:Consolidated metadata")
 
 
 @pytest.fixture(scope="module")
-def s3_options() -> Iterator[dict[str, Any]]:
-    from moto.server import ThreadedMotoServer
+def s3_options(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
+    with socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{listener.getsockname()[1]}"
+    settings = {"MINIO_ROOT_USER": "test", "MINIO_ROOT_PASSWORD": SECRET, "MINIO_UPDATE": "off", "MINIO_BROWSER": "off"}
+    command = ["minio", "server", "--address", address, tmp_path_factory.mktemp("minio")]
+    with subprocess.Popen(
+        command, env=os.environ | settings, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+    ) as server:
+        try:
+            assert any(line.startswith(b"API:") for line in server.stdout), "minio has not started"
+            yield {"key": "test", "secret": SECRET, "endpoint_url": f"http://{address}"}
+        finally:
+            server.kill()
 
-    server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
-    server.start()
-    url = f"http://127.0.0.1:{server.get_host_and_port()[1]}"
-    yield {"key": "test", "secret": "test", "endpoint_url": url, "client_kwargs": {"region_name": "eu-west-1"}}
-    server.stop()
+
+@pytest.fixture
+def s3_project(s3_options: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Project:
+    """Its journal is in the bucket that the variable `BUCKET` names."""
+    bucket = Store(f"s3://{uuid.uuid4().hex}", s3_options)
+    bucket.fs.mkdir(bucket.url)
+    monkeypatch.setenv("FSSPEC_S3", json.dumps(s3_options))
+    monkeypatch.setenv("BUCKET", bucket.url)
+    (tmp_path / "project").mkdir()
+    return Project(tmp_path / "project", bucket / "journal")
 
 
 @pytest.fixture(params=["disk", "s3"])
@@ -227,7 +255,7 @@ def test_reads_through_other_stores_continue_until_their_data_changes(runs: Runs
     import obstore.store
 
     if kind == "obstore" and store.options:
-        options = {"access_key_id": "test", "secret_access_key": "test", "client_options": {"allow_http": True}}
+        options = {"access_key_id": "test", "secret_access_key": SECRET, "client_options": {"allow_http": True}}
         files = obstore.store.from_url(store / "in", endpoint=store.options["endpoint_url"], **options)
     elif kind == "obstore":
         files = obstore.store.LocalStore(store / "in", mkdir=True)
@@ -446,3 +474,30 @@ def test_only_the_tasks_of_changed_chunks_run_again(runs: Runs, store: Store, re
     store.fs.rm_file(store / "in/v/11")
     assert (runs.run(program), len(runs.summary.changed_inputs)) == (2, 2)
     assert values_in(store) == [0, 1, 2, 0.5, *range(4, 22), -1, -1]
+
+
+def test_rows_are_appended_once_with_a_journal_in_s3(s3_project: Project) -> None:
+    s3_project.kill("append(item); halt(item)")
+    s3_project.resume()
+    assert (s3_project / "rows").read_text() == ALL_ROWS
+
+
+@pytest.mark.parametrize("folder", ["os.environ['BUCKET']", "os.getcwd()"], ids=["remote", "local"])
+def test_files_that_wait_in_a_journal_in_s3_return_after_a_kill(s3_project: Project, folder: str) -> None:
+    main = f"""
+        import dask.array as da, xarray as xr
+        out = {folder} + '/out'
+        xr.Dataset(dict(v=('t', da.zeros(2, chunks=1)))).to_zarr(out, compute=False)
+        assert xr.open_zarr(out, chunks=None).v.isnull().all()
+        if client.is_resuming: halt(3)
+        xr.Dataset(dict(v=('t', da.ones(2, chunks=1)))).to_zarr(out, region=dict(t=slice(0, 2)))
+        time.sleep(4 * (not client.is_resuming))
+        halt(3)
+        assert xr.open_zarr(out, chunks=None).v.values.tolist() == [1, 1]
+    """
+    for _ in range(2):
+        s3_project.kill("pass", main)
+    assert not list(s3_project.folder.glob("out/v/c/*"))
+    messages = s3_project.resume()
+    assert "files of that write wait in s3://" in messages
+    assert "changed or missing" not in messages

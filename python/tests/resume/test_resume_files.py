@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import io
+import shutil
 import sqlite3
-import subprocess
 import uuid
 from collections.abc import Callable
 from pathlib import Path
@@ -22,10 +22,17 @@ import resumed_runs
 import xarray as xr
 from resumed_runs import Runs, Store
 
-from starling import Client, ResumeError
+from starling import Client, ResumeError, get_client
+from starling._resume.observing.observer import Unobserved
 
 PARTS = 4
 cluster, runs, store = resumed_runs.cluster, resumed_runs.runs, resumed_runs.store
+
+
+@pytest.fixture
+def empty_dataset(store: Store) -> None:
+    """Dask cannot append to a prefix without objects."""
+    store.write("out/_SUCCESS", b"")
 
 
 def rows(start: int = 0, parts: int = PARTS) -> pd.DataFrame:
@@ -156,6 +163,75 @@ def test_a_series_of_appends_continues(runs: Runs, store: Store, first: dict[str
     assert runs.result == [6, 6, 28, 28, 66, 66]
 
 
+@pytest.mark.parametrize("reader", ["polars", "duckdb", "pyarrow"])
+def test_later_files_leave_their_place_only_for_a_read(runs: Runs, store: Store, reader: str) -> None:
+    import duckdb
+    import polars
+    from pyarrow.dataset import dataset
+
+    count_rows = {
+        "polars": lambda: len(polars.read_parquet(store / "out/*.parquet")),
+        "duckdb": lambda: len(duckdb.connect().execute(f"FROM '{store / 'out'}/*.parquet'").fetchall()),
+        "pyarrow": lambda: dataset(store / "out").count_rows(),
+    }[reader]
+
+    def program() -> tuple[int, int]:
+        write(store, costly(runs, rows(0, 1)), overwrite=True)
+        with Unobserved():
+            file_count = len(store.files("out"))
+        row_count = count_rows()
+        write(store, costly(runs, rows(2, 1)), append=True)
+        return file_count, row_count
+
+    runs.run(program)
+    assert (runs.run(program, finish=True), runs.result) == (0, (2, 2))
+    assert (numbers_in(store), list(runs.journal.iterdir())) == ([0, 1, 2, 3], [])
+
+
+@pytest.mark.usefixtures("empty_dataset")
+def test_a_partitioned_append_keeps_a_file_of_another_job_that_has_its_name(runs: Runs, store: Store) -> None:
+    def program() -> None:
+        write(store, costly(runs, rows(parts=2)), append=True, partition_on="key", write_index=False)
+
+    runs.crash(program, 1)
+    for name in {"key=0/part.0.parquet", "key=0/part.1.parquet"}.difference(store.files("out")):
+        store.write(f"out/{name}", pd.DataFrame({"x": [100]}).to_parquet(index=False))
+    runs.run(program, finish=True)
+    assert numbers_in(store) == [0, 1, 2, 3, 100]
+
+
+@pytest.mark.usefixtures("empty_dataset")
+def test_a_copy_does_not_continue_a_write_outside_of_it(
+    runs: Runs, store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def program() -> None:
+        write(store, costly(runs, rows(parts=2)), append=True)
+
+    original = runs.folder / "original"
+    original.mkdir()
+    monkeypatch.chdir(original)
+    runs.journal = Path("journal")
+    runs.crash(program, 1)
+    monkeypatch.chdir(shutil.copytree(original, runs.folder / "copy"))
+    with pytest.raises(ResumeError, match="this project is a copy"):
+        runs.run(program)
+    assert len(numbers_in(store)) == 2
+    shutil.rmtree(original)
+    assert (runs.run(program), numbers_in(store)) == (1, [0, 1, 2, 3])
+
+
+def test_a_half_done_write_that_the_script_skips_stops_the_first_task(runs: Runs, store: Store) -> None:
+    def program() -> None:
+        if not Path(store / "out").exists():
+            write(store, costly(runs, rows(parts=2)))
+        get_client().submit(runs.work, 0).result()
+
+    runs.crash(program, 1)
+    with pytest.raises(ResumeError, match="half done"):
+        runs.run(program)
+    assert (runs.folder / "log").read_text() == ""
+
+
 def test_an_append_that_the_journal_forgets_is_named(runs: Runs, tmp_path: Path) -> None:
     def program() -> None:
         dd.from_pandas(rows(), npartitions=1).to_parquet(tmp_path / "out", append=True, ignore_divisions=True)
@@ -216,30 +292,32 @@ def test_the_partitions_of_other_data_stay_and_are_listed(runs: Runs, store: Sto
     assert numbers_in(store) == [0, 1, 2, 3]
 
 
+@pytest.mark.usefixtures("empty_dataset")
 def test_an_append_keeps_the_files_of_another_job_that_have_its_names(runs: Runs, store: Store) -> None:
     def program() -> None:
         write(store, costly(runs, rows()), append=True)
 
     runs.crash(program, 2)
-    finished = store.files("out")
+    finished = [name for name in store.files("out") if name != "_SUCCESS"]
     for name in {f"part.{number}.parquet" for number in range(PARTS)}.difference(finished):
         store.write(f"out/{name}", rows(100, 1).to_parquet())
     assert (runs.run(program), runs.run(program)) == (2, 0)
     assert numbers_in(store) == [*range(2 * PARTS), 100, 100, 101, 101]
     store.write(f"out/{finished[0]}", rows(200, 1).to_parquet())
-    with pytest.raises(ResumeError, match=f"{finished[0]}, which something else has written since"):
+    with pytest.raises(ResumeError, match=f"{finished[0]}, which has no recorded stamp"):
         runs.run(program)
     assert 200 in numbers_in(store)
 
 
+@pytest.mark.usefixtures("empty_dataset")
 def test_an_append_keeps_a_file_that_another_job_writes_during_the_run(runs: Runs, store: Store) -> None:
     def program(has_rival: bool = False) -> None:
         append = write(store, costly(runs, rows(parts=1)), append=True, write_index=False, compute=False)
         if has_rival:
-            subprocess.run(["cp", store / "other", store / "out/part.0.parquet"], check=True)
+            with Unobserved():
+                store.write("out/part.0.parquet", rows(100, 1).to_parquet(index=False))
         append.compute()
 
-    store.write("other", rows(100, 1).to_parquet(index=False))
     runs.crash(program, 0)
     with pytest.raises(ResumeError, match=r"has just written .*part\.0\.parquet"):
         runs.run(lambda: program(has_rival=True))
@@ -247,6 +325,7 @@ def test_an_append_keeps_a_file_that_another_job_writes_during_the_run(runs: Run
     assert numbers_in(store) == [0, 1, 100, 101]
 
 
+@pytest.mark.usefixtures("empty_dataset")
 def test_an_append_is_not_doubled_after_the_saving_has_stopped(runs: Runs, store: Store) -> None:
     with runs.client() as client:
         append = write(store, costly(runs, rows()), append=True, compute=False)

@@ -10,18 +10,16 @@ import subprocess
 import sys
 import textwrap
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from resume_kills import TIMEOUT_SECONDS, kill_all
+from resume_kills import TIMEOUT_SECONDS, kill_all, terminate_all
 from resume_programs import PACKAGE
 
-from starling._resume.effects import actions
 from starling._resume.effects.appends import AppendedBytes
-from starling._resume.effects.copies import Copies
 from starling._resume.effects.effect import Effect, Status
 from starling._resume.journal.executions import Change, Execution, Operation, Span
-from starling._resume.journal.folder import LocalFolder
 
 pytestmark = [pytest.mark.full_program, pytest.mark.linux_only]
 
@@ -55,16 +53,18 @@ ALL_ROWS = "0\n1\n2\n3\n4\n"
 @dataclasses.dataclass
 class Project:
     folder: Path
+    journal: str = "journal"
 
     def __truediv__(self, name: str) -> Path:
         return self.folder / name
 
     def start(self, *arguments: str) -> subprocess.Popen[str]:
-        command = [sys.executable, "-m", "starling", "--resume", "journal", *(arguments or ["job.py"])]
-        environment = {**os.environ, "PYTHONPATH": str(PACKAGE)}
+        command = [sys.executable, "-m", "starling", "--resume", self.journal, *(arguments or ["job.py"])]
+        search_path = filter(None, [str(PACKAGE), os.environ.get("PYTHONPATH")])
+        environment = {**os.environ, "PYTHONPATH": os.pathsep.join(search_path)}
         return subprocess.Popen(command, cwd=self.folder, env=environment, stderr=subprocess.PIPE, text=True)
 
-    def kill(self, task: str, main: str = IN_TURN, threads: int = 1) -> None:
+    def kill(self, task: str, main: str = IN_TURN, threads: int = 1, end: Callable[..., None] = kill_all) -> None:
         task, main = (textwrap.indent(textwrap.dedent(code), "    ") for code in (task, main))
         (self / "job.py").write_text(SCRIPT.format(task=task, main=main, threads=threads))
         (self / "../halts").touch()
@@ -73,7 +73,7 @@ class Project:
             while not (self / "../has-halted").exists() and time.monotonic() < deadline:
                 assert process.poll() is None, process.stderr.read()
                 time.sleep(0.01)
-            kill_all(process)
+            end(process)
         (self / "../halts").unlink()
         (self / "../has-halted").unlink()
 
@@ -151,7 +151,7 @@ def test_a_foreign_row_after_that_of_the_killed_task_stops_the_run_before_any_ch
     project.replace("rows", "3\n", "3\nother\n")
     assert "what it has done to rows in an earlier run" in project.resume(stops=True)
     assert ((project / "rows").read_text(), (project / "3.txt").exists()) == ("0\n1\n2\n3\nother\n", True)
-    assert "has already changed rows" in project.resume("--resume-anyway", "job.py")
+    assert "may have already changed rows" in project.resume("--resume-anyway", "job.py")
     assert (project / "rows").read_text() == "0\n1\n2\n3\nother\n3\n4\n"
 
 
@@ -235,9 +235,8 @@ def test_a_script_that_appends_the_results_itself_is_warned(project: Project) ->
     assert project.resume().count("the script itself appends to rows") == 1
 
 
-def test_a_cut_leaves_exactly_the_other_bytes(tmp_path: Path) -> None:
+def test_the_rows_of_concurrent_tasks_are_found(tmp_path: Path) -> None:
     generator, path = random.Random(0), tmp_path / "rows"
-    copies = Copies(LocalFolder(str(tmp_path)))
     for _ in range(100):
         text, effects = b"header\n", []
         for _ in range(generator.randrange(1, 6)):
@@ -253,6 +252,67 @@ def test_a_cut_leaves_exactly_the_other_bytes(tmp_path: Path) -> None:
         appended = AppendedBytes(str(path), effects)
         assert set(appended.statuses.values()) == {Status.PRESENT}
         chosen = generator.sample(effects, generator.randint(1, len(effects)))
-        actions.cut(appended, appended.ranges_of(chosen), chosen[0], copies)
-        removed = b"".join(effect.change.data for effect in chosen)
-        assert sorted((path.read_bytes() + removed).split()) == sorted(text.split())
+        found = b"".join(text[start:end] for start, end in appended.ranges_of(chosen))
+        assert sorted(found.splitlines(keepends=True)) == sorted(effect.change.data for effect in chosen)
+
+
+REPORTS_PROGRESS = """
+    for item in range(5):
+        future = client.submit(task, item)
+        if item == 3 and posix.access(b'../halts', 0):
+            while posix.stat(b'rows').st_size < 8: time.sleep(0.01)
+            append('waiting')
+            halt(3)
+        future.result()
+"""
+HANGS_AFTER_ROW = "append(item); time.sleep(600 * (item == 3 and posix.access(b'../halts', 0)))"
+
+
+def test_the_lines_of_the_script_are_told_from_those_of_others(project: Project) -> None:
+    project.kill(HANGS_AFTER_ROW, REPORTS_PROGRESS)
+    project.replace("rows", "waiting\n", "waiting\nother\n")
+    project.resume(stops=True)
+    project.replace("rows", "other\n", "")
+    project.resume()
+    assert (project / "rows").read_text() == "0\n1\n2\nwaiting\n3\n4\n"
+
+
+def test_a_cut_that_is_interrupted_is_completed(project: Project) -> None:
+    project.kill(HANGS_AFTER_ROW, REPORTS_PROGRESS)
+    dies_in_cut = (
+        "import os, runpy; from starling._resume.effects import rewrites\n"
+        "rewrites._append_durably = lambda end, file: (os.write(file.fileno(), end.read(3)), os._exit(9))\n"
+        "runpy.run_module('starling', run_name='__main__')"
+    )
+    command = [sys.executable, "-c", dies_in_cut, "--resume", "journal", "job.py"]
+    subprocess.run(command, cwd=project.folder, env={**os.environ, "PYTHONPATH": str(PACKAGE)}, check=False)
+    assert (project / "rows").read_text() == "0\n1\n2\nwai"
+    assert "resumed 3 of 5" in project.resume()
+    assert (project / "rows").read_text() == "0\n1\n2\nwaiting\n3\n4\n"
+
+
+def test_a_chain_of_jobs_that_end_by_sigterm_appends_each_row_once(project: Project) -> None:
+    for _ in range(2):
+        project.kill("append(item); halt(item)", end=terminate_all)
+    assert "resumed 3 of 5" in project.resume()
+    assert (project / "rows").read_text() == ALL_ROWS
+
+
+def test_a_commit_of_the_killed_task_is_named(project: Project) -> None:
+    project.kill("""
+        sqlite3.connect('db').executescript('CREATE TABLE IF NOT EXISTS t (x); INSERT INTO t VALUES (1)')
+        halt(item)
+    """)
+    assert "a task that runs again may have already changed db" in project.resume()
+
+
+def test_a_moved_folder_goes_back_only_without_the_files_of_others(project: Project) -> None:
+    (project / "in").mkdir()
+    (project / "in/data").touch()
+    task = "append(item); os.rename('in', 'done'); Path('done/log').write_text('.'); halt(item)"
+    project.kill(task, "client.submit(task, 3).result()")
+    (project / "done/notes").touch()
+    assert "what it has done to done" in project.resume(stops=True)
+    (project / "done/notes").unlink()
+    assert "moved done back to in" in project.resume()
+    assert (project / "rows").read_text() == "3\n"

@@ -1,28 +1,33 @@
 """`Leftovers`: the files that earlier runs have written to a target, and that no write of this run has claimed yet.
 
 They stay in place. But a program that reads the target between two of its writes must not find the files of the second,
-so then those are set aside, until their tasks are skipped or the run ends.
+so those that it would read wait among the journal's copies, until their tasks are skipped or the run ends.
 """
 
 from __future__ import annotations
 
+import contextlib
+import functools
+import json
 import os
 import threading
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
 
-from starling._resume.dask_io.location import Location, Stamp, StampCache, hidden_name, visible_name
-from starling._resume.effects.copies import move_file
-from starling._resume.effects.recovery import ASIDE_FOLDER
-from starling._resume.journal.folder import LocalFolder
+from starling._resume.dask_io.location import Location, Stamp, StampCache, visible_name
+from starling._resume.dask_io.write_log import PARTIAL_SUFFIX
+from starling._resume.observing import stamps
+from starling._resume.summary import announce, enumerate_files
 
 if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
 
 
 class Leftovers:
-    def __init__(self, job: JournalRun, folder: Location) -> None:
-        self._job, self._folder = job, folder
+    def __init__(self, job: JournalRun, folder: Location, log_name: str) -> None:
+        self._job = job
+        self._folder = folder
+        self._log_name = log_name
         self.stamps: dict[str, Stamp] = {}
         self.premature: set[str] = set()
         """Those of later writes, which are set aside before anything reads the target."""
@@ -30,18 +35,24 @@ class Leftovers:
         """True if the program has asked to replace the target, so that a removed file needs no copy."""
         self._aside: set[str] = set()
         self._lock = threading.RLock()
-        self._uses_journal = folder.fs is None and isinstance(job.folder, LocalFolder)
+        self._has_announced = False
 
-    def unhide(self) -> None:
-        """Puts back the files that a killed run has hidden, unless something newer is there."""
-        names = {name for name, _ in self._folder.walk()}
-        hidden = {name: visible_name(name) for name in names if visible_name(name) != name}
-        self._folder.move_files({name: visible for name, visible in hidden.items() if visible not in names})
-        self.take_back([name for name, visible in hidden.items() if visible in names])
+    def recover(self) -> None:
+        """Puts back the files that a killed run has set aside, unless something newer is there."""
+        with self._lock:
+            for name, _ in list(self._aside_folder.walk()):
+                if not name.endswith(PARTIAL_SUFFIX) and name not in self._aside:
+                    self._move_back(name, self._aside_folder.join(name))
+            self._remove_empty_folders()
+            if any(run.is_of_release_0_2 for run in self._job.contents.runs.values()):
+                for name, _ in list(self._folder.walk()):
+                    if visible_name(name) != name:
+                        self._move_back(visible_name(name), self._folder.join(name))
 
-    def reset(self, stamps: Mapping[str, Stamp]) -> None:
+    def reset(self, files: Mapping[str, Stamp]) -> None:
         self.put_back()
-        self.stamps, self.premature = dict(stamps), set()
+        self.stamps = dict(files)
+        self.premature = set()
 
     def claim(self, names: Iterable[str]) -> None:
         """For the files of a task, which are no leftovers any more."""
@@ -50,6 +61,7 @@ class Leftovers:
             self._put_back(self._aside.intersection(known))
             for name in known:
                 self.stamps.pop(name, None)
+                self.premature.discard(name)
 
     def remove(self, names: Iterable[str]) -> None:
         """Removes those of these files that are leftovers, unless something has written them again."""
@@ -74,59 +86,90 @@ class Leftovers:
         if source.fs is None:
             self._job.copies.take(url, source.path)
         else:
-            with source.fs.open(source.path, "rb") as file:
+            with source.open("rb") as file:
                 self._job.copies.add(url, file)
 
     def unchanged(self, names: Iterable[str]) -> list[str]:
         cache = StampCache()
         return [name for name in names if name in self.stamps and cache.stamp(self._folder, name) == self.stamps[name]]
 
-    def set_aside_premature(self) -> None:
+    # Files that wait in the journal.
+
+    @functools.cached_property
+    def _aside_folder(self) -> Location:
+        """It outlives the job, like the other copies."""
+        job_id = self._job.folder.location[-16:]
+        return Location.parse(self._job.root.location).join(f"starling-kept-{job_id}-{self._log_name[:16]}")
+
+    def set_aside_premature(self, among: Iterable[str] | None = None) -> None:
         with self._lock:
-            names, self.premature = self.unchanged(self.premature - self._aside), set()
-            if self._uses_journal:
-                for name in names:
-                    move_file(self._folder.join(name).path, self._place_of(name).path)
-            else:
-                self._folder.move_files({name: hidden_name(name) for name in names})
-            for name in names:
-                self._note_place(name, is_aside=True)
+            names = set(self.premature) if among is None else self.premature.intersection(among)
+            self.premature -= names
+            for name in self.unchanged(names - self._aside):
+                self._set_aside(name)
+
+    def _set_aside(self, name: str) -> None:
+        file = self._folder.join(name)
+        if not self._has_announced:
+            self._has_announced = True
+            announce(
+                f"the script may read {enumerate_files([self._folder.url])} before it repeats a write to it: "
+                f"until then, files of that write wait in {self._aside_folder.url}"
+            )
+        if self._aside_folder.fs is None:
+            os.makedirs(self._aside_folder.path, 0o700, exist_ok=True)
+        elif file.fs is None:
+            status = os.stat(file.path)
+            self._job.write_note(self._note_name(name), json.dumps([status.st_mode, status.st_mtime_ns]).encode())
+        if file.url in self._job.effects.files:
+            self._job.effects.files[file.url].stamp_while_aside = stamps.of_output(file.path)
+        file.move_to(self._aside_folder.join(name))
+        self._aside.add(name)
+        self._job.files.set_aside[file.url] = self.stamps[name]
 
     def put_back(self) -> None:
         with self._lock:
             self._put_back(set(self._aside))
 
     def _put_back(self, names: set[str]) -> None:
-        hidden = {}
         for name in names:
-            file, place = self._folder.join(name), self._place_of(name)
-            self._note_place(name, is_aside=False)
-            if place.stamp() is None:
-                continue
-            if file.stamp() is not None:
-                self._keep(name, place)
-                parent, base = place.split()
-                parent.remove_files([base])
-            elif self._uses_journal:
-                move_file(place.path, file.path)
-            else:
-                hidden[hidden_name(name)] = name
-        self._folder.move_files(hidden)
-
-    def _note_place(self, name: str, is_aside: bool) -> None:
-        url = self._folder.join(name).url
-        if is_aside:
-            self._aside.add(name)
-            self._job.files.set_aside[url] = self.stamps[name]
-        else:
+            url = self._folder.join(name).url
             self._aside.remove(name)
             self._job.files.set_aside.pop(url, None)
-        if (history := self._job.effects.files.get(url)) is not None:
-            history.place = self._place_of(name).path if is_aside else url
+            if url in self._job.effects.files:
+                self._job.effects.files[url].stamp_while_aside = None
+            if self._aside_folder.join(name).stamp() is not None:
+                self._move_back(name, self._aside_folder.join(name))
+        if names and not self._aside:
+            self._remove_empty_folders()
 
-    def _place_of(self, name: str) -> Location:
-        """A file would lose its stamp on its way to or from an object store, so there it only gets a hidden name."""
-        if not self._uses_journal:
-            return self._folder.join(hidden_name(name))
-        root = os.path.join(self._job.folder.location, ASIDE_FOLDER, str(self._job.run))
-        return Location(root + self._folder.join(name).path)
+    def _move_back(self, name: str, source: Location) -> None:
+        file = self._folder.join(name)
+        if file.stamp() is not None:
+            self._keep(name, source)
+            parent, base = source.split()
+            parent.remove_files([base])
+            return
+        if file.fs is None and source.fs is None:
+            source.move_to(file)
+            return
+        with self._job.files.own_write(file):
+            source.move_to(file)
+            # An object has neither the mode nor the time of a file.
+            note = self._job.read_note(self._note_name(name))
+            if note is not None:
+                mode, mtime_ns = json.loads(note)
+                os.chmod(file.path, mode)
+                os.utime(file.path, ns=(mtime_ns, mtime_ns))
+        stamp = file.stamp()
+        if name in self.stamps and stamp is not None:
+            self.stamps[name] = stamp
+
+    def _note_name(self, name: str) -> str:
+        return f"target-{self._log_name} has set aside {name}"
+
+    def _remove_empty_folders(self) -> None:
+        if self._aside_folder.fs is None:
+            for parent, _, _ in os.walk(self._aside_folder.path, topdown=False):
+                with contextlib.suppress(OSError):
+                    os.rmdir(parent)

@@ -5,12 +5,14 @@ from __future__ import annotations
 import contextlib
 import os
 import posixpath
+import shutil
 import stat
 import threading
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import IO, Any, Final, NamedTuple, TypeAlias
 
+from starling._resume.effects.copies import move_file
 from starling._resume.observing.stamps import sync_file
 
 Stamp: TypeAlias = tuple[int, int | str]
@@ -104,7 +106,7 @@ class Location(NamedTuple):
         try:
             if self.fs is not None:
                 self.fs.invalidate_cache(self.path)
-            with (open if self.fs is None else self.fs.open)(self.path, "rb") as file:
+            with self.open("rb") as file:
                 content: bytes = file.read()
         except (FileNotFoundError, NotADirectoryError):
             return None
@@ -131,15 +133,32 @@ class Location(NamedTuple):
                 while self.fs is None and (name := posixpath.dirname(name)):
                     os.rmdir(self.join(name).path)
 
-    def move_files(self, new_names: Mapping[str, str]) -> None:
-        """Renames files, each within its folder. A local file keeps its stamp."""
-        paths = {self.join(old).path: self.join(new).path for old, new in new_names.items()}
-        if self.fs is None:
-            for old, new in paths.items():
-                os.replace(old, new)
-        elif paths:
-            self.fs.copy(list(paths), list(paths.values()), on_error="raise")
-            self.remove_files(new_names)
+    def open(self, mode: str) -> IO[bytes]:
+        file: IO[bytes] = (open if self.fs is None else self.fs.open)(self.path, mode)
+        return file
+
+    def move_to(self, destination: Location) -> None:
+        """Only between local paths does the file keep its stamp for sure."""
+        if self.fs is None and destination.fs is None:
+            move_file(self.path, destination.path)
+            return
+        if self.fs is not None and self.fs == destination.fs:
+            self.fs.cp_file(self.path, destination.path)
+        else:
+            self._copy_to(destination)
+        (os.remove if self.fs is None else self.fs.rm_file)(self.path)
+
+    def _copy_to(self, destination: Location) -> None:
+        """A kill must not leave a part of the file under its name. An object appears only when it is complete."""
+        if destination.fs is not None:
+            with self.open("rb") as source, destination.open("wb") as copy:
+                shutil.copyfileobj(source, copy)
+            return
+        os.makedirs(os.path.dirname(destination.path), exist_ok=True)
+        temporary = f"{destination.path}.partial"
+        self.fs.get_file(self.path, temporary)
+        sync_file(temporary)
+        os.replace(temporary, destination.path)
 
     def sync_and_stamp(self, names: Iterable[str]) -> dict[str, Stamp | None]:
         """The stamps of files in this folder, once their contents would survive a crash of the machine.
@@ -191,14 +210,8 @@ def begin_submission() -> None:
     submission.stamps, submission.values = StampCache(), {}
 
 
-def hidden_name(name: str) -> str:
-    """The name under which readers do not find a file."""
-    folder, base = posixpath.split(name)
-    return posixpath.join(folder, f".{base}{_HIDDEN_SUFFIX}")
-
-
 def visible_name(name: str) -> str:
-    """The inverse of `hidden_name`. Other names are returned unchanged."""
+    """The name of a file that Starling 0.2 has hidden. Other names are returned unchanged."""
     if not name.endswith(_HIDDEN_SUFFIX):
         return name
     folder, base = posixpath.split(name)

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Final
 
 from starling._resume import target_notes
+from starling._resume.dask_io import read_hooks
 from starling._resume.dask_io.location import Location
 from starling._resume.dask_io.targets import Target, Targets
 from starling._resume.summary import FINISH_ANYWAY, enumerate_files, warn
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
 
 IS_LAZY: Final = "has a call that returns before its tasks run"
+_FOLLOWS_PROBE: Final = "is written right after the script has tested for it, and after {} tasks"
 
 
 class OmittedCalls:
@@ -27,22 +29,23 @@ class OmittedCalls:
             moved = (run.relocation.present_path(url) for run in job.contents.runs.values())
             urls.add(next((path for path in moved if path != url), url))
         self._earlier = [Target(job, Location(url)) for url in sorted(urls)]
-        for target in self._earlier:
-            # Only such runs hide local files. A remote target must wait for the credentials of its call.
-            may_have_hidden = not job.writer.is_local or any(
-                run.is_of_release_0_2 for run in job.contents.runs.values()
-            )
-            is_of_original = any(run.relocation.may_be_of_original(target.url) for run in job.contents.runs.values())
-            if may_have_hidden and "://" not in target.url and not is_of_original:
-                target.leftovers.unhide()
-        self._half_done = [
-            target for target in self._earlier if target.has_unfinished_call or self._lacks_files(target)
-        ]
-        if job.options.resume_anyway:
-            self._half_done = []
+        self.protocols = {url.partition("://")[0] for url in urls if "://" in url}
+        """Those of the remote targets of earlier runs."""
+        self._half_done: list[Target] = []
+        self._has_new_target = False
         self._seen: set[str] = set()
         self.written_folders: set[str] = set()
         """Those to which the tasks of this run write."""
+
+    def begin(self) -> None:
+        for target in self._earlier:
+            # A remote target must wait for the credentials of its call.
+            if "://" not in target.url and not target.may_be_of_original:
+                target.leftovers.recover()
+            if not self._job.options.resume_anyway and (target.has_unfinished_call or self._lacks_files(target)):
+                self._half_done.append(target)
+        if any("://" in target.url for target in self._half_done):
+            read_hooks.install()
 
     def _lacks_files(self, target: Target) -> bool:
         """True if the tasks of a call with `compute=False` have not written all files of a local target."""
@@ -76,6 +79,18 @@ class OmittedCalls:
         """A script that has looked for a half-done output, and goes on to a new one, has taken it for finished."""
         if not target.earlier_calls:
             _refuse([it.url for it in self._find_unfinished() if self._job.script.has_looked_for(it.url)])
+            self._has_new_target = True
+            if self._job.script.count_tasks_before_probe(target.url) == self._job.summary.tasks:
+                target.set_flags(_FOLLOWS_PROBE.format(self._job.summary.tasks))
+
+    def check_tasks(self) -> None:
+        """Called before tasks run. In the first run, the write came right after the script's test for its target."""
+        if self._job.is_edited:
+            return
+        for target in self._find_unfinished():
+            flag = _FOLLOWS_PROBE.format(self._job.script.count_tasks_before_probe(target.url))
+            if flag in target.flags and not (target.call_count or target.is_in_call):
+                _refuse([target.url])
 
     def check_reads(self, urls: Collection[str]) -> None:
         """Takes the files that this run reads. An unbroken run would not find those of a call that it has not made."""
@@ -89,7 +104,9 @@ class OmittedCalls:
     def check_finish(self) -> None:
         """Only the end shows that a script which has seen a half-done output does not complete it."""
         unfinished = [target.url for target in self._find_unfinished()]
-        _refuse([url for url in unfinished if url in self._seen or self._job.script.has_probed(url)])
+        # Otherwise the script wants other outputs now, as in a folder that is named after the time.
+        if not self._has_new_target:
+            _refuse([url for url in unfinished if url in self._seen or self._job.script.has_probed(url)])
         if unfinished:
             warn(f"an earlier run has left a write to {enumerate_files(unfinished)} half done: remove or repeat it")
         omitted = {target.url for target in self._current(self._earlier) if target.remaining_calls}

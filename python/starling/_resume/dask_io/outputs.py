@@ -60,8 +60,6 @@ class ZarrChunks(Files):
     A write to part of a chunk is not verifiable, since the chunk's stamp also depends on other writes.
     """
 
-    syncs_start = False
-
     def after(self, state: Any) -> Any:
         return (
             {"files": self.folder.sync_and_stamp(self.names), "array": self.folder.url} if self.is_verifiable else None

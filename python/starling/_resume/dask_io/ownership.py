@@ -3,107 +3,103 @@
 from __future__ import annotations
 
 import collections
+import os
 import posixpath
-import time
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from starling._resume.dask_io.location import Location, Stamp
+from starling._resume.dask_io.write_log import encode_stamp, stamps_in
 from starling._resume.effects.effect import Status
-from starling._resume.journal.executions import Snapshot
-from starling._resume.journal.records import NO_KEY, Kind, encode_json
-from starling._resume.journal.runs import GRACE_SECONDS, Coverage
-from starling._resume.observing import stamps
-from starling._resume.observing.stamps import FileStamp
+from starling._resume.journal.runs import CLOCK_SKEW_SECONDS, GRACE_SECONDS, RunInfo
+from starling._resume.observing.stamps import MISSING
 
 if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
+
+_UNOBSERVED_NOTE: Final = "run {} writes a data set without being observed"
+
+
+class _InterruptedWrite(NamedTuple):
+    run: RunInfo
+    began: float
 
 
 class Ownership:
     def __init__(self, job: JournalRun) -> None:
         self._job = job
-        self._stamps: dict[str, dict[Stamp, int]] = collections.defaultdict(dict)
-        """The recorded stamps of each file, with their runs. Starling 0.2 has only the last part of some names."""
-        self._interrupted: dict[str, int] = {}
-        """The run in which a write to each file has begun, and not ended."""
+        self._stamps: dict[str, dict[str, int]] = collections.defaultdict(dict)
+        """The recorded stamps of each file, with their runs."""
+        self._interrupted: dict[str, list[_InterruptedWrite]] = collections.defaultdict(list)
         self._unobserved_runs: set[int] = set()
-        self._client_writes: dict[str, float] = {}
-        self._read_snapshots()
-        observed = set(self._stamps)
-        for execution in job.contents.executions.values():
-            for writes in execution.writes.values():
-                for write in writes:
-                    self._read_finished_write(execution.run, write, observed)
+        """Those whose writers could not record their files: of Starling 0.2, or with Zarr in native code."""
+        for number, run in job.contents.runs.items():
+            if run.is_of_release_0_2 or job.read_note(_UNOBSERVED_NOTE.format(number)) is not None:
+                self._unobserved_runs.add(number)
+        self._read_write_log()
+        self._read_finished_tasks()
 
-    def _read_snapshots(self) -> None:
-        for run, snapshot in sorted(self._job.contents.dataset_files, key=lambda each: (each[0], each[1].time)):
-            if not snapshot.stamp:
-                self._interrupted[snapshot.path] = run
-            elif file := FileStamp.parse(snapshot.stamp):
-                self._stamps[snapshot.path][file.size, file.mtime_ns] = run
-                self._interrupted.pop(snapshot.path, None)
+    def _read_write_log(self) -> None:
+        contents = self._job.contents
+        for run, snapshot in sorted(contents.dataset_files, key=lambda each: (each[0], each[1].time)):
+            interrupted = self._interrupted[snapshot.path]
+            if not snapshot.is_final:
+                interrupted.append(_InterruptedWrite(contents.runs[run], snapshot.time))
+            elif snapshot.stamp == MISSING:
+                # This write has changed nothing, so an earlier one may still be there.
+                del interrupted[-1:]
+            else:
+                self._stamps[snapshot.path][snapshot.stamp] = run
+                interrupted.clear()
 
-    def _read_finished_write(self, run: int, write: Mapping[str, Any], observed: set[str]) -> None:
-        folder = write.get("array") or write.get("url")
-        for name, stamp in write["files"].items():
-            url = f"{folder}/{name}" if folder else posixpath.basename(name)
-            if stamp:
-                self._stamps[url][stamp[0], stamp[1]] = run
-                if url not in observed and "://" not in url:
-                    self._unobserved_runs.add(run)
+    def _read_finished_tasks(self) -> None:
+        for execution in self._job.contents.executions.values():
+            for url, stamp in stamps_in(execution.writes).items():
+                if url not in self._interrupted:
+                    self._unobserved_runs.add(execution.run)
+                has_folder = url.startswith("/") or "://" in url
+                self._stamps[url if has_folder else posixpath.basename(url)][encode_stamp(stamp)] = execution.run
+
+    def note_unobserved_writer(self) -> None:
+        name = _UNOBSERVED_NOTE.format(self._job.run)
+        if self._job.read_note(name) is None:
+            self._job.write_note(name, b"")
+
+    def add(self, url: str, stamp: Stamp | None) -> None:
+        """For a file of the job that has got another stamp on its way back from the journal."""
+        self._stamps[url][encode_stamp(stamp)] = self._job.run
 
     def has_written(self, file: Location) -> bool:
         """True if the job has begun or finished any version of the file."""
-        return file.url in self._stamps or file.url in self._interrupted
+        return file.url in self._stamps or bool(self._interrupted.get(file.url))
 
     def has_finished(self, file: Location, stamp: Stamp) -> bool:
         """True if the file has a stamp that the job has recorded."""
-        if any(stamp in self._stamps.get(name, ()) for name in (file.url, posixpath.basename(file.url))):
+        if any(encode_stamp(stamp) in self._stamps.get(name, ()) for name in (file.url, posixpath.basename(file.url))):
             return True
         history = self._job.effects.files.get(file.url)
         return history is not None and Status.PRESENT in history.statuses().values()
 
-    def owns(
-        self, file: Location, stamp: Stamp, is_expected: bool = True, coverage: Coverage | None = Coverage.ALL
-    ) -> bool:
-        """Also true for a file that an interrupted task was writing, and that is no newer than its run.
+    def owns(self, file: Location, stamp: Stamp, is_expected: bool = True) -> bool:
+        """Also true for a file that an interrupted task had opened, and that is no newer than its run.
 
-        Workers record the start of a write only for a local file that they open in Python, and that record may be
-        lost. Then `is_expected` must say that the run has submitted a write with this name. `coverage` says which
-        records would include that one, if any."""
+        An unobserved run has no record of that. There, `is_expected` says that it has submitted a write of the file."""
         if self.has_finished(file, stamp):
             return True
-        if not (is_expected or file.url in self._interrupted) or (modified := file.modification_time()) is None:
-            return False
+        interrupted = self._interrupted.get(file.url, [])
         last_recorded = max(self._stamps.get(file.url, {}).values(), default=0)
-        for number, run in self._job.contents.runs.items():
-            if not run.was_alive_at(modified):
-                continue
-            if self._interrupted.get(file.url) == number:
-                return True
-            if is_expected and number > last_recorded:
-                if coverage is None or file.fs is not None or run.is_of_release_0_2 or number in self._unobserved_runs:
-                    return True
-                # A lost machine takes only its last records with it.
-                is_recent = modified >= run.ended - GRACE_SECONDS
-                if not run.has_records(coverage if is_recent else Coverage.SYNCED):
-                    return True
-        return False
+        unobserved = [number for number in self._unobserved_runs if is_expected and number > last_recorded]
+        if not (interrupted or unobserved):
+            return False
+        modified = file.modification_time()
+        if modified is None:
+            return False
+        if any(began - CLOCK_SKEW_SECONDS <= modified and run.was_alive_at(modified) for run, began in interrupted):
+            return True
+        return any(_has_appeared_during(self._job.contents.runs[number], file, modified) for number in unobserved)
 
-    # The client itself writes the metadata and the coordinates of a Zarr store.
 
-    def begin_client_write(self, path: str) -> None:
-        self._client_writes[path] = time.time()
-        self.record(path, "")
-
-    def end_client_writes(self) -> None:
-        while self._client_writes:
-            path, began = self._client_writes.popitem()
-            file = FileStamp.parse(stamp := stamps.status(path))
-            if file is not None and file.mtime_ns / 1e9 <= began + GRACE_SECONDS:
-                self.record(path, stamp)
-
-    def record(self, path: str, stamp: str) -> None:
-        self._job.append(Kind.DATASET_FILE, NO_KEY, encode_json(Snapshot(path, stamp, time.time(), bool(stamp))))
-        self._job.writer.flush()
+def _has_appeared_during(run: RunInfo, file: Location, modified: float) -> bool:
+    if modified >= run.started - CLOCK_SKEW_SECONDS or not run.is_of_release_0_2:
+        return run.was_alive_at(modified)
+    # Such a run may have begun before its first recorded time. The inode tells if an old file was moved here later.
+    return file.fs is not None or os.lstat(file.path).st_ctime <= run.ended + GRACE_SECONDS

@@ -26,7 +26,6 @@ from starling._resume.dask_io.targets import Mode, Target, WriteCall
 from starling._resume.dask_io.tracker import earlier_manifests, remove_earlier_manifests
 from starling._resume.dask_io.write_rules import parquet_file_name
 from starling._resume.dask_io.writer_context import WriterContext
-from starling._resume.journal.runs import Coverage
 from starling._resume.summary import FINISH_ANYWAY, START_OVER, enumerate_files
 from starling.errors import ResumeError
 
@@ -42,7 +41,7 @@ def write_parquet(context: WriterContext, write: Callable[..., Any], call: Bound
     fs, (path, *_), *_ = ArrowDatasetEngine.extract_filesystem(stringify_path(arguments["path"]), *options)
     target = context.open_target(Location.of(path, fs))
     if target.call_count == 0 and target.earlier_calls:
-        _find_leftovers(context, target, is_observed=type(fs).__module__ == "fsspec.implementations.local")
+        _find_leftovers(context, target)
     target.is_protected = bool(arguments["append"])
     should_compute, arguments["compute"] = arguments["compute"], False
     begin = _overwrite if arguments["overwrite"] else _append if arguments["append"] else _add_files
@@ -60,16 +59,14 @@ def write_parquet(context: WriterContext, write: Callable[..., Any], call: Bound
     return result
 
 
-def _find_leftovers(context: WriterContext, target: Target, is_observed: bool) -> None:
+def _find_leftovers(context: WriterContext, target: Target) -> None:
     files, ownership = dict(target.location.walk()), context.job.files.ownership
     partitions = _earlier_partitions(context, target)
     own = {}
     for name in _named_by(files, target.earlier_calls):
         # Other jobs use the same names in other partitions.
         is_expected = "=" not in name.partition("/")[0] or posixpath.dirname(name) in partitions
-        if ownership.owns(
-            target.location.join(name), files[name], is_expected, Coverage.SYNCED if is_observed else None
-        ):
+        if ownership.owns(target.location.join(name), files[name], is_expected):
             own[name] = files[name]
     target.leftovers.reset(own)
 
@@ -128,11 +125,11 @@ def _append(context: WriterContext, target: Target, write: Callable[[], Any], ar
 def _check_other_writers(context: WriterContext, target: Target, taken: Iterable[str], has_same_base: bool) -> None:
     """Takes the foreign files with the names of this job's. One that the job has written may still have its rows."""
     files = map(target.location.join, taken)
-    knows_all_runs = all(run.has_recorded_end for run in context.job.contents.runs.values())
+    knows_all_runs = all(run.has_all_records for run in context.job.contents.runs.values())
     changed = [file.url for file in files if not knows_all_runs or context.job.files.ownership.has_written(file)]
     if changed and not context.job.options.resume_anyway:
         raise ResumeError(
-            f"an earlier run has appended {enumerate_files(changed)}, which something else has written since: rename "
+            f"an earlier run may have appended {enumerate_files(changed)}, which has no recorded stamp: rename "
             f"it if it has another job's rows, or else move it away, and run the program again, {FINISH_ANYWAY}"
         )
     if not has_same_base and target.remaining_calls[0].details["writes_metadata"]:

@@ -201,6 +201,7 @@ def _stamp_all_chunks(job: JournalRun, source: ZarrSource) -> Any:
         if source.folder is None:
             job.files.last_input = f"the array {source.array.path} of Icechunk"
             return zarr_layout.find_snapshot(source.array)
+        job.files.prepare_read(source.folder.url, is_tree=True)
         files = submission.stamps.listing(source.folder)
         names = sorted(name for name in files if not zarr_layout.is_metadata(name) and visible_name(name) == name)
         return _HashedOnce(repr([names, job.files.stamp_inputs(source.folder, names)]).encode())

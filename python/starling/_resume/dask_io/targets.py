@@ -6,6 +6,7 @@ import dataclasses
 import enum
 import hashlib
 import json
+import os
 import posixpath
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -14,7 +15,6 @@ from typing import TYPE_CHECKING, Any
 from starling._resume import target_notes
 from starling._resume.dask_io.leftovers import Leftovers
 from starling._resume.dask_io.location import Location, Stamp
-from starling._resume.journal.runs import Coverage
 from starling._resume.summary import warn
 
 if TYPE_CHECKING:
@@ -58,7 +58,6 @@ class Target:
         """True once this run has replaced the target, which then no longer depends on its state before the job."""
         self.is_truncated = False
         """The same for a file or table whose writer has no calls to record."""
-        self.leftovers = Leftovers(job, location)
         self.is_protected = False
         """True if the call would never write over a file, so that a task which runs again must leave a copy."""
         self.is_in_call = False
@@ -71,6 +70,7 @@ class Target:
         """The number of the call that a run has begun, and not seen return."""
         self._job, self._note_count, self._is_durable, self._has_warned = job, 0, True, False
         self._name = _find_log_name(job, self.url)
+        self.leftovers = Leftovers(job, location, self._name)
         while (note := job.read_note(f"target-{self._name}-{self._note_count}")) is not None:
             self._apply(json.loads(zlib.decompress(note)))
             self._note_count += 1
@@ -107,6 +107,19 @@ class Target:
         """True if the next call replaces the target, but all its files come from that call and those after it."""
         modes = [call.mode for call in self.earlier_calls]
         return self.call_count == 0 and modes[:1] == [Mode.REPLACE] and Mode.REPLACE not in modes[1:]
+
+    @property
+    def needs_ownership(self) -> bool:
+        """False if a later run may write over any of its files, whoever has written them."""
+        return bool(self.earlier_calls) and not self.leftovers.is_overwritten
+
+    @property
+    def may_be_of_original(self) -> bool:
+        """True if this project is a copy, and the target lies outside of it, or is a link to such a place."""
+        relocations = [run.relocation for run in self._job.contents.runs.values() if run.relocation.is_copy]
+        if "://" in self.url:
+            return bool(relocations)
+        return any(relocation.may_be_of_original(os.path.realpath(self.url)) for relocation in relocations)
 
     def record_call(self, call: WriteCall) -> None:
         """Counts a call of this run, and makes it durable."""
@@ -156,10 +169,10 @@ class Target:
         if new := set(names) - self.earlier_files:
             self._log(files=sorted(new))
 
-    def find_foreign(self, files: Mapping[str, Stamp], coverage: Coverage | None = Coverage.ALL) -> set[str]:
+    def find_foreign(self, files: Mapping[str, Stamp]) -> set[str]:
         """Those that are not as this job has left them, among files whose names it has meant to write."""
         owns = self._job.files.ownership.owns
-        return {name for name in files if not owns(self.location.join(name), files[name], coverage=coverage)}
+        return {name for name in files if not owns(self.location.join(name), files[name])}
 
     def set_flags(self, *flags: str) -> None:
         if new := set(flags) - self.flags:

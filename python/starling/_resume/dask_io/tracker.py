@@ -5,12 +5,13 @@ from __future__ import annotations
 import collections
 import contextlib
 import functools
+import os
 import posixpath
-import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from starling._resume.dask_io import location, read_rules, write_rules
+from starling._resume.dask_io import location, read_hooks, read_rules, write_hooks, write_rules
+from starling._resume.dask_io.client_writes import ClientWrites
 from starling._resume.dask_io.location import Location, Stamp, submission
 from starling._resume.dask_io.omitted_calls import OmittedCalls
 from starling._resume.dask_io.outputs import (
@@ -23,11 +24,11 @@ from starling._resume.dask_io.outputs import (
 )
 from starling._resume.dask_io.ownership import Ownership
 from starling._resume.dask_io.targets import Target, Targets
-from starling._resume.effects import recovery
 from starling._resume.fingerprints import rules
-from starling._resume.journal.folder import LocalFolder
+from starling._resume.journal.relocation import is_within
 from starling._resume.observing import stamps
 from starling._resume.observing.callers import Caller, Origin
+from starling._resume.observing.observer import Unobserved
 from starling._resume.summary import START_OVER, overwritten_inputs
 from starling.errors import ResumeError
 
@@ -36,8 +37,6 @@ if TYPE_CHECKING:
 
 _OVERWRITES_INPUT: Final = "overwrites input"
 _MANIFEST_FOLDER: Final = "manifests in "
-_NATIVE_READERS: Final = ("duckdb", "polars", "tensorstore", "zarrs", "osgeo", "obstore")
-"""They read Parquet or Zarr in the client without being observed."""
 
 
 class FileTracker:
@@ -50,6 +49,7 @@ class FileTracker:
         self._job, self.targets = job, Targets(job)
         self.omitted_calls = OmittedCalls(job, self.targets)
         self.ownership = Ownership(job)
+        self.client_writes = ClientWrites(job.writer, self.targets)
         self.set_aside: dict[str, Stamp] = {}
         """The stamps of the leftovers that are not in their places, by their URLs."""
         self.last_input = ""
@@ -59,19 +59,41 @@ class FileTracker:
 
     begin_submission = staticmethod(location.begin_submission)
 
+    def begin(self) -> None:
+        self.omitted_calls.begin()
+        write_hooks.install()
+        write_hooks.clients.append(self.client_writes)
+        if self._job.is_resuming:
+            read_hooks.clients.append(self)
+
+    @contextlib.contextmanager
+    def own_write(self, file: Location) -> Iterator[None]:
+        """For a change by Starling, after which the file is still the job's."""
+        log = self.client_writes.log
+        with Unobserved():
+            log.begin(file, is_durable=False)
+            self._job.writer.sync()
+            yield
+            stamp = file.stamp()
+            log.end(file.url, stamp)
+            self.ownership.add(file.url, stamp)
+
     def stamp_inputs(self, folder: Location, names: Iterable[str]) -> list[Stamp | None]:
         """The stamps of files that a task will read."""
         names, url = list(names), folder.url.rstrip("/")
         self._read_urls.update(f"{url}/{name}" for name in names)
-        self._prepare_read(url)
         self.last_input = f"{url}/{names[0]}" if len(names) == 1 else url
-        return [submission.stamps.stamp(folder, name) for name in names]
+        found = []
+        for name in names:
+            self.prepare_read(f"{url}/{name}", is_tree=False)
+            found.append(None if f"{url}/{name}" in self.set_aside else submission.stamps.stamp(folder, name))
+        return found
 
     def prepare_writes(self, running: Sequence[Any], skipped: Sequence[Any]) -> None:
         """Takes the outputs of a graph's tasks before any is submitted. Records them, and removes the files of earlier
         runs that would be in their way."""
         self.omitted_calls.check_reads(self._read_urls)
-        self.ownership.end_client_writes()
+        self.client_writes.end_all()
         chunks: dict[Target, list[str]] = collections.defaultdict(list)
         for outputs, is_skipped in ((skipped, True), (running, False)):
             for files in (it for it in outputs if isinstance(it, Files) and it is not NO_RECORD):
@@ -81,6 +103,8 @@ class FileTracker:
                 containing = list(self.targets.containing(files.folder.url))
                 if not any(target.is_recreated or target.pending_call for target, _ in containing):
                     self._check_in_place_write(files)
+                if not isinstance(files, NumberedFiles):
+                    files.syncs_start = any(target.needs_ownership for target, _ in containing)
                 for target, prefix in containing:
                     names = [posixpath.join(prefix, name) for name in files.names]
                     if isinstance(files, PartitionedFiles) and not is_skipped:
@@ -92,8 +116,7 @@ class FileTracker:
                         target.leftovers.remove(names)
                     target.leftovers.claim(names)
                     if target.is_protected and self._job.is_resuming and not isinstance(files, ZarrChunks):
-                        # The worker looks for the records of a first attempt, which an object store gets late.
-                        files.are_new = isinstance(self._job.folder, LocalFolder)
+                        files.are_new = True
         for target, names in chunks.items():
             target.record_pending_call()
             target.record_files(names)
@@ -113,36 +136,60 @@ class FileTracker:
         if action == "read":
             kind, path = stamps.split(name)
             if kind in stamps.PATH_KINDS:
-                self.omitted_calls.note_script_read(path)
-                # A test whether the target itself exists tells nothing about its files.
-                if not (kind == stamps.EXISTENCE and caller.owner is Origin.USER and path in self.targets):
-                    self._prepare_read(path)
+                self._prepare_local_read(caller, kind, path)
         elif action == "escape" and caller.owner is Origin.USER:
             self.prepare_unknown_reads()
-        elif action == "move" and any(self.targets.containing(str(details[0]))):
-            self.ownership.record(str(details[0]), stamps.status(name))
-        elif action == "write" and not name.endswith(".partial") and any(self.targets.containing(name)):
-            self.ownership.begin_client_write(name)
+        elif action == "move":
+            self.client_writes.before_move(Location(name), Location(str(details[0])))
+        elif action == "write":
+            self.client_writes.before_open(Location(name))
 
-    def _prepare_read(self, url: str) -> None:
-        targets = [target for target, _ in self.targets.containing(url)]
-        if not any(target.is_in_call for target in targets):
-            for target in targets:
-                target.leftovers.set_aside_premature()
+    def _prepare_local_read(self, caller: Caller, kind: str, path: str) -> None:
+        self.omitted_calls.note_script_read(path)
+        if kind == stamps.TREE:
+            self.prepare_read(path, is_tree=True)
+        elif any(self.targets.containing(path)):
+            # A library that probes a folder of Parquet files may go on to read it in native code.
+            has_chunks = any(target.earlier_files for target, _ in self.targets.containing(path))
+            may_scan = caller.owner is not Origin.USER and not has_chunks
+            self.prepare_read(path, is_tree=kind == stamps.LISTING or may_scan)
 
-    def prepare_unknown_reads(self) -> None:
-        """Called before tasks or a subprocess run that may read any target."""
+    def prepare_hooked_read(self, path: str, is_tree: bool) -> None:
+        if "*" in path:
+            path = posixpath.dirname(path.partition("*")[0])
+        self.prepare_read(os.path.abspath(path), is_tree)
+        for protocol in self.omitted_calls.protocols:
+            url = f"{protocol}://{path.rstrip('/')}"
+            self.omitted_calls.note_script_read(url)
+            self.prepare_read(url, is_tree)
+
+    def prepare_read(self, url: str, is_tree: bool) -> None:
+        """Called before a file is read, or all files below a folder."""
+        if not self._job.is_resuming:
+            return
+        containing = list(self.targets.containing(url))
+        if any(target.is_in_call for target, _ in containing):
+            return
+        for target, name in containing:
+            target.leftovers.set_aside_premature(None if is_tree else [name])
+        if is_tree:
+            for target in list(self.targets.values()):
+                if is_within(target.url, url) and not target.is_in_call:
+                    target.leftovers.set_aside_premature()
+
+    def prepare_unknown_reads(self, only_remote: bool = False) -> None:
+        """Called before tasks, a query or a subprocess run that may read any target."""
         for target in list(self.targets.values()):
-            # This may be the thread of fsspec, which must not wait for a store. Remote files are aside already.
-            if target.leftovers.premature and not target.is_in_call and target.location.fs is None:
+            is_affected = target.location.fs is not None or not only_remote
+            if is_affected and target.leftovers.premature and not target.is_in_call:
                 target.leftovers.set_aside_premature()
 
     def prepare_unobserved_reads(self, target: Target) -> None:
-        """Called after a write. A later read may give no warning: in an object store, in native code, or in a task."""
+        """Called after a write. A later read may give no warning, in native code or in a task."""
         if not target.leftovers.premature:
             return
-        has_native_reader = any(name in sys.modules for name in _NATIVE_READERS)
-        if target.location.fs is not None or has_native_reader or target.url in self._folders_that_tasks_read:
+        read_hooks.install()
+        if read_hooks.may_miss_reads(target.location) or target.url in self._folders_that_tasks_read:
             target.leftovers.set_aside_premature()
 
     @functools.cached_property
@@ -213,13 +260,14 @@ class FileTracker:
                 self._job.unused_outputs.update(target.location.join(name).url for name in leftovers.unchanged(unused))
 
     def close(self) -> None:
-        self.ownership.end_client_writes()
+        write_hooks.clients.remove(self.client_writes)
+        if self._job.is_resuming:
+            read_hooks.clients.remove(self)
+        self.client_writes.end_all()
         for target in list(self.targets.values()):
             # The next run tries again.
             with contextlib.suppress(OSError):
                 target.leftovers.put_back()
-        if isinstance(self._job.folder, LocalFolder):
-            recovery.remove_empty_folders(self._job.folder.path(recovery.ASIDE_FOLDER))
 
 
 def earlier_manifests(target: Target) -> list[str]:

@@ -11,6 +11,7 @@ from starling._resume.dask_io.omitted_calls import IS_LAZY
 from starling._resume.dask_io.targets import Target
 from starling._resume.fingerprints.hashing import Facts, Hasher
 from starling._resume.journal.records import digest
+from starling._resume.summary import FINISH_ANYWAY
 from starling.errors import ResumeError
 
 if TYPE_CHECKING:
@@ -30,7 +31,7 @@ class WriterContext(NamedTuple):
         try:
             result = wrapper(self, write, call)
         finally:
-            self.job.files.ownership.end_client_writes()
+            self.job.files.client_writes.end_all()
             for target in list(self.job.files.targets.values()):
                 target.is_in_call = False
         for target in list(self.job.files.targets.values()):
@@ -44,17 +45,24 @@ class WriterContext(NamedTuple):
         """For a writer whose calls are recorded."""
         target = self.job.files.targets.open(location)
         self.job.files.omitted_calls.check_call(target)
-        if target.earlier_calls:
-            for run in self.job.contents.runs.values():
-                if run.relocation.is_copy and run.relocation.present_path(target.url) != target.url:
-                    raise ResumeError(
-                        f"this project is a copy, and would continue the original's write to {target.url}: "
-                        "change that path, or resume the original"
-                    )
+        if target.call_count == 0 and target.earlier_calls:
+            self._refuse_target_of_original(target)
         target.is_in_call = True
-        if target.call_count == 0 and target.earlier_calls and location.fs is not None:
-            target.leftovers.unhide()
+        if target.call_count == 0 and target.earlier_calls:
+            target.leftovers.recover()
         return target
+
+    def _refuse_target_of_original(self, target: Target) -> None:
+        # The stamps of a target within the original are read as those of the copy, so nothing could be continued.
+        is_within = any(
+            run.relocation.present_path(target.url) != target.url for run in self.job.contents.runs.values()
+        )
+        if target.may_be_of_original and (is_within or not self.job.has_accepted_version):
+            choice = "" if is_within else f", {FINISH_ANYWAY}"
+            raise ResumeError(
+                f"this project is a copy, and would continue the original's write to {target.url}: "
+                f"change that path, or resume the original{choice}"
+            )
 
     def hash(self, values: Sequence[Any]) -> str | None:
         """None if the values cannot be recognized in a later run."""

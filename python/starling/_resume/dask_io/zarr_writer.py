@@ -10,6 +10,7 @@ import io
 import json
 import posixpath
 import shlex
+import sys
 import warnings
 from collections.abc import Callable, Collection, Iterable, Mapping
 from inspect import BoundArguments
@@ -18,9 +19,9 @@ from typing import Any, Final
 from starling._resume.dask_io import zarr_layout
 from starling._resume.dask_io.location import Location, Stamp
 from starling._resume.dask_io.targets import Mode, Target, WriteCall
+from starling._resume.dask_io.write_log import PARTIAL_SUFFIX
 from starling._resume.dask_io.writer_context import WriterContext
 from starling._resume.effects.take_back import OTHER_WRITER
-from starling._resume.observing import stamps
 from starling._resume.summary import START_OVER, enumerate_files, repeated_effects
 from starling.errors import ResumeError
 
@@ -40,6 +41,7 @@ def write_dataset(context: WriterContext, write: Callable[..., Any], call: Bound
             _refuse_second_append(context, arguments["store"])
         return write(*call.args, **call.kwargs)
     target = context.open_target(store.join(arguments["group"]))
+    _note_if_unobserved(context, arguments["store"], store)
     variables = {
         str(name): (it.dims, str(it.dtype), it.chunks and [sizes[0] for sizes in it.chunks], repr(it.encoding))
         for name, it in dataset.variables.items()
@@ -70,6 +72,7 @@ def write_array(context: WriterContext, write: Callable[..., Any], call: BoundAr
     if store is None or arguments["region"] is not None or arguments.get("mode") == "r":
         return write(*call.args, **call.kwargs)
     target = context.open_target(store.join(arguments["component"] or options.get("name")))
+    _note_if_unobserved(context, url, store)
     overwrites = arguments.get("mode") == "w" or bool(arguments.get("overwrite") or options.get("overwrite"))
     creation = {name: it for name, it in options.items() if name not in call.signature.parameters}
     layout = context.hash([str(array.dtype), repr(array.chunksize), repr({**creation, "attributes": None})])
@@ -81,6 +84,12 @@ def write_array(context: WriterContext, write: Callable[..., Any], call: BoundAr
             if type(value) is dict and "overwrite" in value:
                 value["overwrite"] = False
     return _write(target, write, call)
+
+
+def _note_if_unobserved(context: WriterContext, store: object, folder: Location) -> None:
+    is_native = type(store).__name__ == "ObjectStore" or "zarrs" in sys.modules
+    if is_native or (folder.fs is not None and not zarr_layout.is_supported()):
+        context.job.files.ownership.note_unobserved_writer()
 
 
 def _write(target: Target, write: Callable[..., Any], call: BoundArguments) -> Any:
@@ -107,8 +116,9 @@ def _begin_creation(
     has no `variables`."""
     folder, call = target.location, WriteCall(Mode.REPLACE, details={"layout": layout})
     is_repeated = target.call_count == 0 and target.earlier_calls and target.earlier_calls[0].mode is Mode.REPLACE
-    files = {name: stamp for name, stamp in folder.walk() if overwrites or not _is_stray(name)} if is_repeated else {}
+    files = {}
     if is_repeated:
+        files = {name: stamp for name, stamp in folder.walk() if overwrites or not _is_stray(target, name, stamp)}
         context.job.files.refuse_replacing_input(target)
     if not overwrites and (foreign := _find_foreign(context, target, files, variables)):
         raise ResumeError(
@@ -163,7 +173,7 @@ def _find_foreign(
     knows_chunks = len(target.earlier_calls) == 1 and not context.job.contents.volatile
     for name, stamp in files.items():
         member, *rest = parts = name.split("/")
-        if name.endswith(".partial"):
+        if name.endswith(PARTIAL_SUFFIX):
             continue
         groups = (target.location.join("/".join(parts[:count])) for count in range(1, len(parts)))
         is_expected = member in own or (not rest and zarr_layout.is_metadata(name))
@@ -175,8 +185,10 @@ def _find_foreign(
     return foreign
 
 
-def _is_stray(name: str) -> bool:
-    """True for a hidden file that is no part of the store, such as `.DS_Store`."""
+def _is_stray(target: Target, name: str, stamp: Stamp) -> bool:
+    """True for a file that is no part of the store, such as `.DS_Store` or the unfinished chunk of another writer."""
+    if name.endswith(PARTIAL_SUFFIX):
+        return bool(target.find_foreign({name: stamp}))
     return posixpath.basename(name).startswith(".") and not zarr_layout.is_metadata(name)
 
 
@@ -206,15 +218,16 @@ def _begin_update(context: WriterContext, target: Target, layout: str | None, da
 
 
 def _files_of_variable(target: Target, name: str) -> dict[str, Stamp]:
-    return {f"{name}/{file}": stamp for file, stamp in target.location.join(name).walk()}
+    files = {f"{name}/{file}": stamp for file, stamp in target.location.join(name).walk()}
+    return {file: stamp for file, stamp in files.items() if not _is_stray(target, file, stamp)}
 
 
 def _recreate_variable(target: Target, name: str, keeps_chunks: bool) -> None:
     """For one that the earlier call has added. If somebody else has touched it, the writer finds it as it is."""
     target.leftovers.claim([file for file in target.leftovers.stamps if file.startswith(f"{name}/")])
     files = _files_of_variable(target, name)
-    partial = {file for file in files if file.endswith(".partial")}
-    if target.find_foreign(files) <= partial:
+    partial = {file for file in files if file.endswith(PARTIAL_SUFFIX)}
+    if not target.find_foreign(files):
         _ignore_missing_metadata()
         target.leftovers.take_back({*filter(zarr_layout.is_metadata, files), *partial} if keeps_chunks else files)
 
@@ -225,7 +238,7 @@ def _hide_later_variables(target: Target, names: Iterable[str]) -> None:
     for call in target.remaining_calls[1:]:
         for name in set(call.details.get("new", ())).difference(names):
             files = _files_of_variable(target, name)
-            if all(file.endswith(".partial") for file in target.find_foreign(files)):
+            if not target.find_foreign(files):
                 metadata.update((file, files[file]) for file in files if zarr_layout.is_metadata(file))
     if metadata:
         target.leftovers.reset(metadata)
@@ -266,9 +279,8 @@ def _undo_append(
     for name in grown:
         file, old_content = zarr_layout.read_array_metadata(target.location.join(name))
         context.job.copies.add(file.url, io.BytesIO(old_content))
-        zarr_layout.write_shape(file, old_content, before[name])
-        if file.fs is None:
-            context.job.files.ownership.record(file.path, stamps.status(file.path))
+        with context.job.files.own_write(file):
+            zarr_layout.write_shape(file, old_content, before[name])
     context.job.copies.report()
 
 
@@ -277,7 +289,7 @@ def _check_appended_files(context: WriterContext, target: Target, variables: Ite
     ownership, files = context.job.files.ownership, {}
     for variable in variables:
         files.update(_files_of_variable(target, variable))
-    began = min(run.started or run.ended for run in context.job.contents.runs.values())
+    began = min(run.started for run in context.job.contents.runs.values())
     changed = []
     for name, stamp in files.items():
         file = target.location.join(name)
@@ -287,8 +299,7 @@ def _check_appended_files(context: WriterContext, target: Target, variables: Ite
             changed.append(file.url)
     if changed and not context.job.options.resume_anyway:
         raise repeated_effects(changed, OTHER_WRITER)
-    partial = {name: stamp for name, stamp in files.items() if name.endswith(".partial")}
-    target.leftovers.take_back(partial.keys() - target.find_foreign(partial, coverage=None))
+    target.leftovers.take_back(name for name in files if name.endswith(PARTIAL_SUFFIX))
 
 
 def _command_to_resize(target: Target, shapes: Mapping[str, list[int]]) -> str:

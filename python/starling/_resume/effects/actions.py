@@ -3,70 +3,68 @@
 from __future__ import annotations
 
 import contextlib
+import io
 import os
-import shutil
 import tempfile
 import time
 from collections.abc import Iterable, Sequence
-from typing import IO, Final
+from typing import IO, TYPE_CHECKING
 
 from starling._resume.effects.appends import AppendedBytes, Range
-from starling._resume.effects.copies import Copies
 from starling._resume.effects.effect import Effect
+from starling._resume.effects.job_effects import describe_take_back
+from starling._resume.effects.rewrites import BUFFER_BYTES, check_unchanged, replace_end
 from starling._resume.observing import stamps
 from starling._resume.observing.stamps import FOLDER, MISSING
-from starling._resume.summary import repeated_effects
 
-_BUFFER_BYTES: Final = 16 * 1024 * 1024
+if TYPE_CHECKING:
+    from starling._resume.journal_run import JournalRun
 
 
-def restore(effect: Effect, found: str, copies: Copies) -> None:
-    """Gives the path, which has the stamp `found`, its state before the effect."""
-    path = effect.path
-    _check_unchanged(path, found)
+def restore(job: JournalRun, effects: Sequence[Effect], found: str) -> None:
+    """Gives the path, which has the stamp `found`, its state before the effects."""
+    first = effects[0]
+    path = first.path
+    check_unchanged(path, found)
     if found == FOLDER:
-        if effect.before == MISSING and not os.listdir(path):
+        if first.before == MISSING and not os.listdir(path):
             os.rmdir(path)
-    elif effect.before in (MISSING, FOLDER):
+    elif first.before in (MISSING, FOLDER):
         if found != MISSING:
-            copies.take(path)
-        if effect.before == FOLDER:
-            os.makedirs(path, effect.change.number or 0o777)
+            job.copies.take(path)
+        if first.before == FOLDER:
+            os.makedirs(path, first.change.number or 0o777)
     else:
-        _restore_contents(effect, found, copies)
+        _restore_contents(job, effects, found)
 
 
-def _restore_contents(effect: Effect, found: str, copies: Copies) -> None:
-    """It writes in place, so the file keeps its inode, its mode and its owner."""
-    path = effect.path
+def _restore_contents(job: JournalRun, effects: Sequence[Effect], found: str) -> None:
+    first = effects[0]
+    path = first.path
     if os.path.islink(path):
-        copies.take(path)
+        job.copies.take(path)
     elif found != MISSING:
         with open(path, "rb") as present:
-            copies.add(path, present)
-        _check_unchanged(path, found)
+            job.copies.add(path, present)
     is_new = not os.path.lexists(path)
     os.makedirs(os.path.dirname(path), exist_ok=True)
-    with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
-        file.write(effect.change.data or b"")
-        file.truncate()
+    replace_end(job, describe_take_back(path, effects), found, 0, io.BytesIO(first.change.data or b""))
     if is_new:
-        os.chmod(path, effect.change.number)
-    _restore_time(effect)
+        os.chmod(path, first.change.number)
+    _restore_time(first)
 
 
-def cut(appended: AppendedBytes, cuts: Sequence[Range], first: Effect, copies: Copies) -> None:
-    """Truncates the file at the first cut, and appends the bytes of the job's other tasks again."""
-    path, start = appended.path, cuts[0].start
+def cut(job: JournalRun, appended: AppendedBytes, effects: Sequence[Effect]) -> None:
+    """Takes back the file's end, all of which is the job's, and appends again what is not of these effects."""
+    path = appended.path
+    cuts = appended.ranges_of(effects)
     ends = [*(each.start for each in cuts[1:]), appended.size]
     remaining = [Range(each.end, end) for each, end in zip(cuts, ends, strict=True)]
-    with open(path, "a+b") as file, _extract(file, cuts) as removed, _extract(file, remaining) as rest:
-        copies.add(path, removed)
-        _check_unchanged(path, appended.stamp)
-        file.truncate(start)
-        shutil.copyfileobj(rest, file, _BUFFER_BYTES)
-    if os.path.getsize(path) == stamps.size_in(first.before) == start:
-        _restore_time(first)
+    with open(path, "rb") as file, _extract(file, cuts) as removed, _extract(file, remaining) as rest:
+        job.copies.add(path, removed)
+        replace_end(job, describe_take_back(path, effects, cuts), appended.stamp, cuts[0].start, rest)
+    if os.path.getsize(path) == stamps.size_in(effects[0].before) == cuts[0].start:
+        _restore_time(effects[0])
 
 
 def remove_if_empty(path: str) -> None:
@@ -75,11 +73,11 @@ def remove_if_empty(path: str) -> None:
 
 
 def _extract(file: IO[bytes], ranges: Iterable[Range]) -> IO[bytes]:
-    extract = tempfile.SpooledTemporaryFile(_BUFFER_BYTES)  # noqa: SIM115
+    extract = tempfile.SpooledTemporaryFile(BUFFER_BYTES)  # noqa: SIM115
     for start, end in ranges:
         file.seek(start)
-        for offset in range(start, end, _BUFFER_BYTES):
-            extract.write(file.read(min(_BUFFER_BYTES, end - offset)))
+        for offset in range(start, end, BUFFER_BYTES):
+            extract.write(file.read(min(BUFFER_BYTES, end - offset)))
     extract.seek(0)
     return extract
 
@@ -88,8 +86,3 @@ def _restore_time(effect: Effect) -> None:
     """The records of earlier tasks have that time. Only a file's owner may set it."""
     with contextlib.suppress(PermissionError):
         os.utime(effect.path, ns=(time.time_ns(), stamps.mtime_ns_in(effect.before)))
-
-
-def _check_unchanged(path: str, stamp: str) -> None:
-    if stamps.size_in(stamp) >= 0 and stamps.status(path) != stamps.project(stamps.STATUS, stamp):
-        raise repeated_effects([path], "something else is writing there")

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import contextlib
 import urllib.parse
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from starling._resume.effects.job_effects import databases_of
-from starling._resume.journal.contents import Contents
 from starling._resume.journal.executions import Execution
 from starling._resume.observing import stamps
 from starling._resume.observing.observer import Unobserved
 from starling._resume.summary import announce, enumerate_files
 from starling.errors import ResumeError
+
+if TYPE_CHECKING:
+    from starling._resume.journal_run import JournalRun
 
 _QUOTED_TABLES: Final = (
     "SELECT replace(name, '\"', '\"\"') FROM sqlite_master WHERE type = 'table' AND name NOT GLOB 'sqlite_*'"
@@ -26,9 +28,9 @@ class _Count(NamedTuple):
 
 
 class Databases:
-    def __init__(self, contents: Contents) -> None:
+    def __init__(self, job: JournalRun) -> None:
         recorded: dict[str, set[str]] = {}
-        for execution in contents.executions.values():
+        for execution in job.contents.executions.values():
             if execution.is_reusable:
                 for path in databases_of(execution):
                     recorded.setdefault(path, set()).add(execution.inputs[stamps.DATABASE + path])
@@ -37,12 +39,19 @@ class Databases:
         """The rows that each had when the run began."""
         self._changed = {path for path in recorded if stamps.status(path) not in recorded[path]}
         self._emptied: set[str] = set()
+        self._foreign = {path for path in self._changed if _was_written_between_runs(job, path)}
+
+    def has_other_writer(self, path: str) -> bool:
+        return path in self._foreign
 
     def had_rows(self, path: str) -> bool:
         """False once this run has found the database empty, so that it has no rows of earlier runs."""
         if path not in self._emptied and self._count_rows(path) == 0:
             self._emptied.add(path)
         return path not in self._emptied
+
+    def has_changed(self, path: str, found: dict[str, str]) -> bool:
+        return stamps.of_database(path) != found and self.had_rows(path)
 
     def check_skipping(self, execution: Execution) -> None:
         """Raises `ResumeError` if the rows of a task that is to be skipped may be lost."""
@@ -67,6 +76,10 @@ class Databases:
         if path not in self._counts or self._counts[path].stamp != stamp:
             self._counts[path] = _Count(stamp, 0 if stamp[0] == stamps.MISSING else _query_rows(path))
         return self._counts[path].rows
+
+
+def _was_written_between_runs(job: JournalRun, path: str) -> bool:
+    return not (job.script.is_no_newer_than_job(path) or job.script.may_have_recreated(path))
 
 
 def _query_rows(path: str) -> int | None:

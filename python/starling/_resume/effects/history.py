@@ -21,8 +21,8 @@ _TIME_RESOLUTION_SECONDS: Final = 2.0
 class FileHistory:
     def __init__(self, path: str, runs: Mapping[int, RunInfo]) -> None:
         self.path, self._runs = path, runs
-        self.place = path
-        """Where the file is. That differs while a writer of Dask has set it aside."""
+        self.stamp_while_aside: str | None = None
+        """Set while a writer of Dask has the file in the journal."""
         self.successors: dict[Effect, Effect] = {}
         """The effect that has superseded each."""
         self._effects: list[Effect] = []
@@ -82,12 +82,12 @@ class FileHistory:
         return self._last_appending_run > 0
 
     def stamp(self) -> str:
-        return stamps.of_output(self.place)
+        return self.stamp_while_aside or stamps.of_output(self.path)
 
     def locate_appends(self) -> AppendedBytes:
         """Those that come after all other effects."""
         last = list(itertools.takewhile(lambda effect: effect.is_append, reversed(self.effects)))
-        return AppendedBytes(self.place, last[::-1])
+        return AppendedBytes(self.path, last[::-1])
 
     def status_of(self, effect: Effect) -> Status:
         if effect.is_append and self._appended is not None and self._appended.still_has(effect):
@@ -158,7 +158,7 @@ class FileHistory:
         if file is not None and file.mtime_ns / 1e9 >= effect.change.time - _TIME_RESOLUTION_SECONDS:
             return run.was_alive_at(file.mtime_ns / 1e9)
         # This is a link, or has got the time of its source. Its inode tells when that was.
-        return os.path.lexists(self.place) and run.was_alive_at(os.lstat(self.place).st_ctime)
+        return os.path.lexists(self.path) and run.was_alive_at(os.lstat(self.path).st_ctime)
 
     def _mark_superseded(self, effects: Sequence[Effect]) -> None:
         self.successors = {}

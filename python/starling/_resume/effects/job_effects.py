@@ -121,11 +121,13 @@ class JobEffects:
                 for path, _ in self._by_execution.get(execution, ()):
                     self.files[path].invalidate()
 
-    def forget(self, path: str, effects: Iterable[Effect], cuts: Sequence[Sequence[int]] = ()) -> None:
+    def forget(self, path: str, effects: Iterable[Effect]) -> None:
         """Records that these effects are no longer there. Their tasks are never skipped."""
-        take_back = TakeBack(path, [effect.execution.id.hex() for effect in effects], time.time(), cuts)
+        self.record(describe_take_back(path, effects))
+
+    def record(self, take_back: TakeBack) -> None:
         if take_back.executions:
-            self.files[path].apply(take_back)
+            self.files[take_back.path].apply(take_back)
             self._job.append(Kind.TAKE_BACK, NO_KEY, encode_json(take_back))
             self._job.writer.flush()
 
@@ -327,6 +329,11 @@ class JobEffects:
                 return found != MISSING if stamp is None else stamps.are_equal(found, stamp)
             folder = os.path.dirname(folder)
         return False
+
+
+def describe_take_back(path: str, effects: Iterable[Effect], cuts: Sequence[Sequence[int]] = ()) -> TakeBack:
+    executions = [effect.execution.id.hex() for effect in effects if not effect.is_taken_back]
+    return TakeBack(path, executions, time.time(), cuts)
 
 
 def databases_of(execution: Execution) -> list[str]:

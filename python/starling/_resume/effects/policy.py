@@ -33,7 +33,7 @@ _SILENT_WAIT_SECONDS: Final = 2.0
 class EffectPolicy:
     def __init__(self, job: JournalRun) -> None:
         self._job, self._effects = job, job.effects
-        self.databases = Databases(job.contents)
+        self.databases = Databases(job)
         self.other_tasks = OtherTasks(job)
         self._unfinished = self._effects.find_unfinished()
         """Those that have yet to be taken back."""
@@ -175,8 +175,8 @@ class EffectPolicy:
         if new := set(paths) - self._repeated_paths:
             self._repeated_paths |= new
             warn(
-                f"a task that runs again has already changed {enumerate_files(new)}, and that cannot be taken back: "
-                "check that it is not there twice"
+                f"a task that runs again may have already changed {enumerate_files(new)}, and that cannot be taken "
+                "back: check that it is not there twice"
             )
 
     # The end of the job.

@@ -8,10 +8,12 @@ from __future__ import annotations
 import collections
 import contextlib
 import os
+import shutil
 import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from starling._resume.effects import rewrites
 from starling._resume.effects.copies import Copies, move_file
 from starling._resume.effects.effect import Effect, Status
 from starling._resume.journal.contents import Contents, FileRecord
@@ -25,30 +27,20 @@ from starling._resume.summary import announce, enumerate_files
 if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
 
-ASIDE_FOLDER: Final = "aside"
-"""It has a folder for each run, with the whole path of each file."""
 _UNDONE_FOLDER: Final = "undone"
 _UNDONE_SUFFIX: Final = ".starling-undone"
 _NAME_BYTES_MAX: Final = 200
 
 
 def put_back_files(folder: Folder, contents: Contents, copies: Copies) -> None:
+    rewrites.complete_interrupted(folder, contents, copies)
     restored = _put_back_undone(folder, contents, copies)
     if isinstance(folder, LocalFolder):
-        for run, info in contents.runs.items():
-            root = folder.path(f"{ASIDE_FOLDER}/{run}")
-            for source in _list_files(root):
-                path = info.relocation.present_path(source.removeprefix(root))
-                if not os.path.lexists(path) and not info.relocation.may_be_of_original(path):
-                    move_file(source, path)
-                    restored.append(path)
-                else:
-                    copies.take(path, source)
-        for root in map(folder.path, (ASIDE_FOLDER, _UNDONE_FOLDER)):
-            # The records of these are lost.
-            for source in _list_files(root):
-                copies.take(source)
-            remove_empty_folders(root)
+        undone = folder.child(_UNDONE_FOLDER)
+        # The records of these are lost.
+        for name in undone.sizes():
+            copies.take(os.path.join(undone.location, name))
+        undone.remove_if_empty()
     if restored:
         announce(f"put back {enumerate_files(restored)}, which an earlier run had set aside")
     copies.report(is_last=True)
@@ -71,13 +63,27 @@ def _put_back_undone(folder: Folder, contents: Contents, copies: Copies) -> list
                 move_file(source, path)
             elif found == min(changes, key=lambda change: change.time).before:
                 # That run has restored what the job had overwritten.
-                copies.take(path)
-                move_file(source, path)
+                _replace_contents(path, source, copies)
             else:
                 copies.take(path, source)
                 continue
             restored.append(path)
     return restored
+
+
+def _replace_contents(path: str, source: str, copies: Copies) -> None:
+    """A regular file keeps its inode and its mode."""
+    if os.path.islink(path) or os.path.islink(source) or not os.path.isfile(path):
+        copies.take(path)
+        move_file(source, path)
+        return
+    with open(path, "rb") as present:
+        copies.add(path, present)
+    shutil.copyfile(source, path)
+    stamps.sync_file(path)
+    with contextlib.suppress(PermissionError):
+        os.utime(path, ns=(time.time_ns(), os.stat(source).st_mtime_ns))
+    os.remove(source)
 
 
 def _undone_places(folder: Folder, path: str, relocations: Sequence[Relocation]) -> list[str]:
@@ -121,16 +127,3 @@ def _append_again(job: JournalRun, effect: Effect) -> None:
         with open(span.path, "ab") as file:
             file.write(span.head)
         job.effects.add_record(FileRecord(job.run, effect.execution, change))
-
-
-def _list_files(root: str) -> list[str]:
-    files = []
-    for parent, _, names in os.walk(root):
-        files += [os.path.join(parent, name) for name in names]
-    return files
-
-
-def remove_empty_folders(root: str) -> None:
-    for parent, _, _ in os.walk(root, topdown=False):
-        with contextlib.suppress(OSError):
-            os.rmdir(parent)

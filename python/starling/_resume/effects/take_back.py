@@ -14,6 +14,7 @@ from starling._resume.effects.appends import AppendedBytes, Range
 from starling._resume.effects.effect import Effect, Status
 from starling._resume.effects.history import FileHistory, have_same_version
 from starling._resume.effects.job_effects import databases_of
+from starling._resume.effects.rewrites import BUFFER_BYTES
 from starling._resume.journal.executions import LIBRARY_FUNCTION, Execution
 from starling._resume.journal.relocation import is_within
 from starling._resume.journal.runs import GRACE_SECONDS
@@ -37,7 +38,6 @@ class _Step(NamedTuple):
     effects: Sequence[Effect]
     """Those that are gone afterwards."""
     action: Callable[[], None] | None = None
-    cuts: Sequence[Range] = ()
 
 
 class TakeBackPlan:
@@ -63,6 +63,11 @@ class TakeBackPlan:
             if execution.function != LIBRARY_FUNCTION:
                 for path in filter(self._job.policy.databases.had_rows, databases_of(execution)):
                     self._add_doubt(path, execution)
+            if not execution.has_ended:
+                # It may have committed. Other tasks may have as well, so this is no reason to stop.
+                for path, found in execution.opened_databases.items():
+                    if self._job.policy.databases.has_changed(path, found):
+                        self._doubtful.add(path)
         return self._add_effects(chosen)
 
     def _add_effects(self, effects: Collection[Effect]) -> TakeBackPlan:
@@ -83,18 +88,29 @@ class TakeBackPlan:
             source = arrival.change.path
             if os.path.lexists(source):
                 continue
-            is_untouched = stamps.are_equal(stamps.of_output(arrival.path), arrival.change.before)
-            if arrival.change.before == FOLDER and self._is_after_run(arrival, _latest_change_below(arrival.path)):
-                is_untouched = False
             if self._may_be_of_original(arrival):
                 self.obstacles[source] = _OF_ORIGINAL
-            elif is_untouched or arrival.path in sources:
+            elif self._is_as_moved(arrival, effects) or arrival.path in sources:
                 self._moves.append(arrival)
                 sources.append(source)
             elif any(effect.is_cumulative for effect in effects):
                 # The task would fail for want of its input, after its other effects have been taken back.
                 self.obstacles[arrival.path] = OTHER_WRITER
         return sources
+
+    def _is_as_moved(self, arrival: Effect, effects: Sequence[Effect]) -> bool:
+        change = arrival.change
+        if change.before != FOLDER or not os.path.isdir(arrival.path):
+            return stamps.are_equal(stamps.of_output(arrival.path), change.before)
+        if change.data is None:
+            # Starling 0.2 has not stamped the tree.
+            return not self._is_after_run(arrival, _latest_change_below(arrival.path))
+        # The task may have gone on to write there.
+        before = {}
+        for effect in reversed(effects):
+            if effect is not arrival and self._effects.status_of(effect) is Status.PRESENT:
+                before[effect.path] = stamps.project(stamps.STATUS, effect.before)
+        return stamps.of_tree(arrival.path, before) == change.data.decode()
 
     def _add_file(self, history: FileHistory, chosen: set[Effect]) -> None:
         statuses = {effect: self._effects.status_of(effect) for effect in chosen}
@@ -138,18 +154,36 @@ class TakeBackPlan:
             self._steps.append(_Step(path, [effect for effect in effects if not effect.execution.has_ended]))
             self._add_doubt(path, unrecorded[0])
             return
-        if unrecorded or (cuts and appended.has_gap_after(cuts[0].start)):
-            if self._job.script.may_have_appended(path, effects[0].execution.is_finished):
+        if unrecorded or (cuts and self._has_unknown_bytes(appended, cuts[0].start)):
+            if self._may_lack_records(effects[0]):
                 self._add_doubt(path, effects[0].execution)
-                return
-            self.obstacles[path] = OTHER_WRITER
+            else:
+                self.obstacles[path] = OTHER_WRITER
         elif _are_entangled(appended, effects, others):
             self._add_doubt(path, effects[0].execution)
         else:
-            cut = functools.partial(actions.cut, appended, cuts, effects[0], self._job.copies)
-            self._add_step(_Step(path, effects, cut if cuts else None, cuts))
+            cut = functools.partial(actions.cut, self._job, appended, effects)
+            self._add_step(_Step(path, effects, cut if cuts else None))
             if any(effect.before == MISSING for effect in effects) and not self._may_be_of_original(effects[0]):
                 self._steps.append(_Step(path, (), functools.partial(actions.remove_if_empty, path)))
+
+    def _has_unknown_bytes(self, appended: AppendedBytes, offset: int) -> bool:
+        """True if anything after the offset is recorded neither by a task nor by the script."""
+        for start, end in appended.gaps:
+            if end <= offset:
+                continue
+            data = stamps.read_bytes(appended.path, start, end - start) if end - start <= BUFFER_BYTES else None
+            if data is None or not self._job.script.has_appended(appended.path, data):
+                return True
+        return False
+
+    def _may_lack_records(self, effect: Effect) -> bool:
+        """True if the job itself may have appended unknown bytes after the effect."""
+        script = self._job.script
+        run = self._effects.runs[effect.execution.run]
+        if (run.has_lost_records or run.is_of_release_0_2) and script.is_no_newer_than_job(effect.path):
+            return True
+        return script.may_have_appended(effect.path, effect.execution.is_finished)
 
     def _forget_lost_appends(self, appended: AppendedBytes) -> None:
         """Otherwise each of their tasks would search the file again."""
@@ -205,11 +239,11 @@ class TakeBackPlan:
         is_recorded = any(each.after is not None and have_same_version(each.after, stamp) for each in affected)
         if not affected[0].can_restore:
             if effect.is_in_place and len(present) > 1:
-                self._doubtful.add(path)
+                self._add_doubt(path, effect.execution)
             else:
                 self.obstacles[path] = _LOST_INPUT
         elif not is_recorded and any(each.is_in_place and not each.execution.has_ended for each in affected):
-            self._doubtful.add(path)
+            self._add_doubt(path, effect.execution)
         elif (obstacle := self._find_obstacle(history, affected)) is not None:
             self.obstacles[path] = obstacle
         else:
@@ -250,8 +284,8 @@ class TakeBackPlan:
             # The user has changed its mode or owner, which the task would not restore.
             if status.st_ctime > status.st_mtime and self._is_after_run(effects[0], status.st_ctime):
                 return
-        restore = functools.partial(actions.restore, effects[0], history.stamp(), self._job.copies)
-        is_set_aside = history.place != history.path
+        restore = functools.partial(actions.restore, self._job, effects, history.stamp())
+        is_set_aside = history.stamp_while_aside is not None
         self._add_step(_Step(history.path, effects, None if is_set_aside else restore))
 
     def _add_step(self, step: _Step) -> None:
@@ -268,8 +302,10 @@ class TakeBackPlan:
         return relocation.may_be_of_original(effect.path) or relocation.may_be_of_original(effect.change.path)
 
     def _add_doubt(self, path: str, execution: Execution) -> None:
-        """For an effect that stays, although nobody else is involved. That must not stop an unedited job."""
-        if execution.is_reusable and self._job.has_changes():
+        """An effect that stays stops the run, unless the job is unedited and nobody else has touched the file."""
+        if self._job.policy.databases.has_other_writer(path):
+            self.obstacles[path] = OTHER_WRITER
+        elif execution.is_reusable and self._job.has_changes():
             self.obstacles[path] = _NO_COPY
         else:
             self._doubtful.add(path)
@@ -288,22 +324,29 @@ class TakeBackPlan:
         gone: list[Effect] = []
         try:
             for arrival in sorted(self._moves, key=lambda move: -move.change.time):
+                # The task has written these after the move.
+                gone += self._run_steps(below=f"{arrival.path}/")
                 gone += self._move_back(arrival)
             self._add_effects(self._after_moves)
-            for step in self._steps:
-                if step.action is not None:
-                    step.action()
-                    gone += step.effects
-                self._effects.forget(step.path, [each for each in step.effects if not each.is_taken_back], step.cuts)
+            gone += self._run_steps(below="/")
         except OSError as error:
             raise ResumeError(
                 f"what an earlier run has written cannot be taken back ({error}): repair that, and try again"
             ) from error
         finally:
             self._job.copies.report()
-        if any(step.cuts for step in self._steps):
-            self._job.writer.sync()
         self._job.policy.warn_of_repetition(self._doubtful)
+        return gone
+
+    def _run_steps(self, below: str) -> list[Effect]:
+        due = [step for step in self._steps if step.path.startswith(below)]
+        self._steps = [step for step in self._steps if not step.path.startswith(below)]
+        gone: list[Effect] = []
+        for step in due:
+            if step.action is not None:
+                step.action()
+                gone += step.effects
+            self._effects.forget(step.path, step.effects)
         return gone
 
     def _move_back(self, arrival: Effect) -> list[Effect]:

@@ -127,7 +127,12 @@ def encode_save_request(
     flags = save_requests.MAY_KEEP_STATE * job.may_keep_state | save_requests.IS_KNOWN_WRITER * is_known_writer
     if guards := job.is_resuming and job.policy.other_tasks.guards():
         files = files._replace(guards=guards)
-    return save_requests.encode(receipts, priority, flags, job.destination, files) if job.is_saving else None
+    if job.is_saving:
+        return save_requests.encode(receipts, priority, flags, job.destination, files)
+    if is_known_writer:
+        # The worker still records which files are the job's.
+        return save_requests.encode(b"", save_requests.Priority.NEVER, flags, job.destination, files)
+    return None
 
 
 def current_annotation() -> Any:

@@ -13,11 +13,14 @@ from starling._resume.journal.executions import Change, Execution, Snapshot, Spa
 from starling._resume.journal.folder import IS_FOLDER, Folder
 from starling._resume.journal.records import Kind, SavedValue
 from starling._resume.journal.relocation import Relocation
-from starling._resume.journal.runs import Coverage, RunInfo
+from starling._resume.journal.runs import RunInfo
 from starling.errors import ResumeError
 
 _REMOVAL_ATTEMPTS: Final = 3
 """Workers may still add files while a job's folder is being removed."""
+_OF_EXECUTION: Final = frozenset(
+    (Kind.BEGINNING, Kind.CHANGE, Kind.SPAN, Kind.SNAPSHOT, Kind.DATABASE, Kind.FAILURE, Kind.EXECUTION)
+)
 _LINEAGE: Final = struct.Struct(f"{records.KEY_BYTES}s{records.KEY_BYTES}s")
 
 
@@ -84,7 +87,7 @@ def job_folders(root: Folder) -> list[Folder]:
 def read_job(folder: Folder, script: str | None = None) -> Contents:
     """The records of a run count only if its manifest is intact, since their environment is unknown otherwise."""
     contents = Contents()
-    names: dict[str, list[tuple[int, str]]] = {"manifest": [], "index": [], "data": []}
+    names: dict[str, list[tuple[int, str]]] = {"manifest": [], "index": [], "data": [], "intent": []}
     for name, size in folder.sizes().items():
         if (found := records.JOB_FILE.fullmatch(name)) and size != IS_FOLDER and not name.endswith(".tmp"):
             contents.sizes[name], contents.last_run = size, max(contents.last_run, int(found["run"]))
@@ -105,7 +108,7 @@ def read_job(folder: Folder, script: str | None = None) -> Contents:
             for kind, key, body in intact:
                 reader.add(run, name, kind, key, body)
             if is_damaged and run in contents.runs:
-                contents.runs[run].coverage = Coverage.SOME
+                contents.runs[run].has_lost_records = True
     return contents
 
 
@@ -154,7 +157,7 @@ class _Reader:
             self._add_receipts(body, 0, Execution(is_reusable=True))
         elif kind == Kind.STATE:
             contents.states[key] = State.decode(self._load(run, body))
-        elif kind in (Kind.BEGINNING, Kind.CHANGE, Kind.SPAN, Kind.SNAPSHOT, Kind.FAILURE, Kind.EXECUTION):
+        elif kind in _OF_EXECUTION:
             self._add_to_execution(run, kind, key, self._load(run, body))
         elif kind == Kind.TAKE_BACK:
             contents.take_backs.append((run, TakeBack(*self._load(run, body))))
@@ -182,7 +185,7 @@ class _Reader:
                 Relocation(manifest, self._journal, self._script),
                 version=manifest.get("version"),
                 text=manifest.get("text"),
-                started=manifest.get("started", 0.0),
+                started=manifest.get("started", manifest.get("time", 0.0)),
                 ended=manifest.get("time", 0.0),
             )
 
@@ -191,6 +194,7 @@ class _Reader:
 
     def _note_alive(self, run: int, time: float) -> None:
         info = self._contents.runs[run]
+        info.started = min(info.started, time)
         info.ended = max(info.ended, time)
 
     def _add_to_execution(self, run: int, kind: int, key: bytes, fields: Any) -> None:
@@ -199,6 +203,9 @@ class _Reader:
         if kind == Kind.BEGINNING:
             receipts, execution.function = fields
             execution.add_tasks(receipts)
+        elif kind == Kind.DATABASE:
+            path, found = fields
+            execution.opened_databases[path] = found
         elif kind == Kind.FAILURE:
             execution.has_failed = True
         elif kind == Kind.EXECUTION:

@@ -37,7 +37,7 @@ class Change(NamedTuple):
     """The stamp of the path."""
     time: float
     data: bytes | None = None
-    """The bytes that are appended, or the contents of a small file before a write."""
+    """The bytes that are appended, the contents of a small file before a write, or the stamp of a moved tree."""
     number: int = 0
     """Counts the appends of an execution. For a new folder, 1 if it may exist already. Otherwise, the permissions."""
     destination: str = ""
@@ -126,6 +126,8 @@ class Execution:
     """The key and the epoch of each of its steps. Starling 0.2 has recorded them only for a reusable execution."""
     function: str = ""
     """The name of the user's outermost function, if that is known."""
+    opened_databases: dict[str, dict[str, str]] = dataclasses.field(default_factory=dict)
+    """What `stamps.of_database` has returned when it opened each."""
 
     @property
     def is_finished(self) -> bool:

@@ -25,7 +25,9 @@ RECEIPT: Final = struct.Struct(f"<{KEY_BYTES}sI")
 INLINE_BYTES_MAX: Final = 4096
 """A value of up to this size is in its record. A larger one is in the segment's data file."""
 JOB_FOLDER: Final = re.compile(r"starling-job-[0-9a-f]{16}")
-JOB_FILE: Final = re.compile(r"(?P<run>[1-9][0-9]{0,8})(-[0-9a-f]{16})?\.(?P<suffix>manifest|index|data)(\.tmp)?")
+JOB_FILE: Final = re.compile(
+    r"(?P<run>[1-9][0-9]{0,8})(-[0-9a-f]{16})?\.(?P<suffix>manifest|index|data|intent)(\.tmp)?"
+)
 
 _MAGIC: Final = b"STARLJNL"
 _HEADER: Final = struct.Struct("<8sII")
@@ -71,6 +73,8 @@ class Kind(enum.IntEnum):
     LINEAGES = 18
     """Pairs of a task's key, and the key that it would have had in the first run."""
     END_OF_RUN = 19
+    DATABASE = 20
+    """An execution opens a database of SQLite, to which it may commit before it is killed."""
 
 
 def digest(data: bytes) -> bytes:

@@ -76,12 +76,13 @@ class Writer:
         self._needs_sync = False
         self._allowance_bytes, self._allowance_ends = 0, 0.0
         self._outage_began: float | None = None
-        self._has_reported_outage = self.has_stopped = False
+        self._has_reported_outage = self._is_full = self.has_stopped = False
 
     def append(self, kind: Kind, key: bytes, body: bytes) -> None:
         """Buffers a record."""
         with self._lock:
-            if self._admits(len(body)):
+            # Only these few bytes tell the job's files from those of others, so the limit does not hold for them.
+            if self._admits(len(body)) or (kind is Kind.DATASET_FILE and not self.has_stopped):
                 segment = self._current_segment()
                 segment.index += records.encode(segment.seed, kind, key, body)
 
@@ -226,8 +227,10 @@ class Writer:
 
     def _admits(self, size: int) -> bool:
         """Accounts for a record, unless the saving has stopped, or stops now."""
-        if self.has_stopped or (limit := self._destination.limit_bytes) is None:
-            return not self.has_stopped
+        if self.has_stopped or self._is_full:
+            return False
+        if (limit := self._destination.limit_bytes) is None:
+            return True
         size += 2 * records.KEY_BYTES
         if size > self._allowance_bytes or time.monotonic() > self._allowance_ends:
             try:
@@ -238,7 +241,8 @@ class Writer:
             if (segment := self._segment) is not None:
                 used += len(segment.index) + nbytes(segment.data)
             if used + size > limit:
-                self._fail(f"it has reached its limit of {limit:,} bytes")
+                self._is_full = True
+                self._on_failure(f"it has reached its limit of {limit:,} bytes")
                 return False
             self._allowance_bytes = (limit - used) // _ALLOWANCE_DIVISOR
             self._allowance_ends = time.monotonic() + SYNC_SECONDS

@@ -7,11 +7,11 @@ import os
 import stat
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Final
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final, Protocol
 
 from starling._resume.journal.executions import LIBRARY_FUNCTION, Change, Execution, Operation, Snapshot, Span
-from starling._resume.journal.records import KEY_BYTES, NO_KEY, Kind, encode_json
+from starling._resume.journal.records import KEY_BYTES, Kind, encode_json
 from starling._resume.observing import stamps
 from starling._resume.observing.appending import Appender
 from starling._resume.observing.callers import Caller, Origin
@@ -25,18 +25,28 @@ _SNAPSHOTS_MAX: Final = 1000
 """After so many, a task's single writes are no longer stamped."""
 
 
+class Recorder(Protocol):
+    def log(self, kind: Kind, execution: bytes, body: bytes, is_urgent: bool = False) -> None:
+        """An urgent record survives a kill right after the access, also if the journal is in an object store."""
+
+    def begin_dataset_file(self, path: str) -> None:
+        """Called before a known writer opens a local file."""
+
+
 class Accesses:
     """The methods that take a caller are the actions of `observer.report`, and are called before the access.
     Only `stamp` comes after it."""
 
     def __init__(
         self,
-        log: Callable[[Kind, bytes, bytes], None],
+        recorder: Recorder,
         receipts: bytes,
         may_keep_state: bool,
         writer_folders: Sequence[str] | None,
     ) -> None:
-        self.id, self._log, self._may_keep_state = os.urandom(KEY_BYTES), log, may_keep_state
+        self.id = os.urandom(KEY_BYTES)
+        self._recorder = recorder
+        self._may_keep_state = may_keep_state
         self.lock = threading.RLock()
         self._receipts = receipts
         self.has_changes = False
@@ -47,10 +57,6 @@ class Accesses:
         """Why the task cannot be accounted for."""
         self.guards = b""
         """The files with effects that this task might repeat. Adding to one raises `ResumeError` in the task."""
-        self.check_dataset_file: Callable[[str], None] | None = None
-        """Called before a known writer opens a file."""
-        self.sync_records: Callable[[], object] | None = None
-        """Called after that, if the record must survive the loss of this machine."""
         self._inputs: dict[str, str] = {}
         self._kept: set[str] = set()
         # The stamp of each written path before the task's first change.
@@ -61,7 +67,6 @@ class Accesses:
         self._reopened: set[str] = set()
         self._open_for_update: set[str] = set()
         self._snapshots: dict[str, Snapshot] = {}
-        self._dataset_files: set[str] = set()
         self._appended: dict[str, Appender] = {}
         self._named: dict[str, tuple[str, bool]] = {}
         self._databases: dict[str, tuple[Caller, dict[str, str]]] = {}
@@ -113,7 +118,7 @@ class Accesses:
 
     def write(self, caller: Caller, path: str, operation: Operation = Operation.WRITE) -> None:
         if self.is_known_writer(caller):
-            return self._begin_dataset_file(path)
+            return self._recorder.begin_dataset_file(path)
         if path in self.written:
             return self._reopen(path)
         if len(self.written) >= _ENTRIES_MAX:
@@ -157,16 +162,6 @@ class Accesses:
         if self.guards and stamps.guard_of(path, stamps.status(path)) in self.guards:
             raise effects_of_other_tasks([path])
 
-    def _begin_dataset_file(self, path: str) -> None:
-        # Zarr renames such a file when it is complete.
-        if path not in self._dataset_files and not path.endswith(".partial"):
-            if self.check_dataset_file is not None:
-                self.check_dataset_file(path)
-            self._dataset_files.add(path)
-            self._log(Kind.DATASET_FILE, NO_KEY, encode_json(Snapshot(path, "", time.time(), False)))
-            if self.sync_records is not None:
-                self.sync_records()
-
     def stamp(self, caller: Caller, path: str, is_final: bool) -> None:
         """If the task dies, this tells its version of the file from somebody else's."""
         if path not in self.written or self._is_temporary(path):
@@ -199,7 +194,7 @@ class Accesses:
         last = self._snapshots.get(path)
         if last is None or last.stamp != stamp or last.is_final != is_final:
             self._snapshots[path] = Snapshot(path, stamp, time.time(), is_final)
-            self._log(Kind.SNAPSHOT, self.id, encode_json(self._snapshots[path]))
+            self._recorder.log(Kind.SNAPSHOT, self.id, encode_json(self._snapshots[path]))
 
     def make_folder(self, caller: Caller, path: str, may_exist: bool) -> None:
         if self.is_known_writer(caller) or path in self.written:
@@ -218,7 +213,7 @@ class Accesses:
 
     def move(self, caller: Caller, source: str, destination: str) -> None:
         if self.is_known_writer(caller):
-            return self._begin_dataset_file(destination)
+            return self._recorder.begin_dataset_file(destination)
         if (before := stamps.of_output(source)) == MISSING:
             return
         paths = [source]
@@ -233,12 +228,13 @@ class Accesses:
             self.read(caller, stamps.TREE + source)
             self._moved.append(destination)
             self._begin(caller)
-            self._record(Change(Operation.MOVE, source, before, time.time(), destination=destination))
+            tree = stamps.take(stamps.TREE + source).encode() if before == FOLDER else None
+            self._record(Change(Operation.MOVE, source, before, time.time(), tree, destination=destination))
 
     def open_for_appending(self, caller: Caller, path: str) -> Appender | None:
         """`None` for a file that the task also writes in another way."""
         if self.is_known_writer(caller):
-            self._begin_dataset_file(path)
+            self._recorder.begin_dataset_file(path)
             return None
         # Others may append to a file whose header this task has written and closed.
         is_closed = path in self._snapshots and self._snapshots[path].is_final and path not in self._reopened
@@ -268,17 +264,24 @@ class Accesses:
     def _begin(self, caller: Caller) -> None:
         if not self.has_changes:
             self.has_changes = True
-            self._log(Kind.BEGINNING, self.id, encode_json([self._receipts.hex(), caller.function or LIBRARY_FUNCTION]))
+            self._recorder.log(
+                Kind.BEGINNING, self.id, encode_json([self._receipts.hex(), caller.function or LIBRARY_FUNCTION])
+            )
 
     def _record(self, entry: Change | Span) -> None:
         if isinstance(entry, Span):
-            return self._log(Kind.SPAN, self.id, entry.encode())
+            return self._recorder.log(Kind.SPAN, self.id, entry.encode(), is_urgent=True)
         self._change_count += 1
-        self._log(Kind.CHANGE, self.id, entry.encode())
+        can_be_repeated = entry.operation in (Operation.WRITE, Operation.TEMPORARY)
+        self._recorder.log(Kind.CHANGE, self.id, entry.encode(), is_urgent=not can_be_repeated)
 
     def open_database(self, caller: Caller, path: str) -> None:
         self._check_guards(path)
-        self._databases.setdefault(path, (caller, _stamp_database(path)))
+        if path not in self._databases:
+            found = stamps.of_database(path)
+            self._databases[path] = caller, found
+            if caller.function is not None:
+                self._recorder.log(Kind.DATABASE, self.id, encode_json([path, found]))
 
     def escape(self, caller: Caller, means: str) -> None:
         """The task uses a subprocess or a connection."""
@@ -320,10 +323,6 @@ class Accesses:
             self._open_for_update.clear()
             for appender in self._appended.values():
                 appender.end_native_writes()
-            for path in self._dataset_files:
-                self._log(
-                    Kind.DATASET_FILE, NO_KEY, encode_json(Snapshot(path, stamps.status(path), time.time(), True))
-                )
 
     def _add_unverified_files(self) -> None:
         for path, appender in self._appended.items():
@@ -331,7 +330,7 @@ class Accesses:
             if appender.has_spans:
                 self._inputs[stamps.PREFIX + path] = stamps.take(stamps.PREFIX + path)
         for path, (caller, found) in self._databases.items():
-            if _stamp_database(path) == found:
+            if stamps.of_database(path) == found:
                 self._inputs.update(found)
             else:
                 self._inputs[stamps.DATABASE + path] = stamps.status(path)
@@ -345,14 +344,6 @@ class Accesses:
             # The variables of a script also name flags and logs.
             if is_argument or (after == before and stamps.size_in(after) > 0):
                 self._inputs[stamps.NAMED + path] = after if self._has_subprocess or before == MISSING else before
-
-
-def _stamp_database(path: str) -> dict[str, str]:
-    """While another connection is open, a commit may change only the write-ahead log."""
-    log = stamps.status(f"{path}-wal")
-    return {stamps.STATUS + path: stamps.status(path)} | (
-        {f"{stamps.STATUS}{path}-wal": log} if stamps.size_in(log) > 0 else {}
-    )
 
 
 def _name_of(caller: Caller) -> str:

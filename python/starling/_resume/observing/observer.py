@@ -10,13 +10,16 @@ import sys
 import threading
 from collections.abc import Callable, Iterable
 from types import FrameType
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from starling._core import task_context
 from starling._resume.observing import stamps
 from starling._resume.observing.accesses import CONNECTION, Accesses
 from starling._resume.observing.callers import Caller, Origin, find_caller
 from starling.errors import ResumeError
+
+if TYPE_CHECKING:
+    from starling._resume.task_recorder import TaskRecorder
 
 _KEPT_INPUTS_MAX: Final = 200_000
 _TOO_MANY: Final = stamps.STATUS + "/", stamps.MISSING
@@ -33,6 +36,8 @@ _PACKAGE_FOLDERS: Final = ("/site-packages/", "/dist-packages/", "/__pycache__/"
 
 class Task(Protocol):
     def accesses(self) -> Accesses: ...
+
+    def recorder(self) -> TaskRecorder: ...
 
     def stamp_open_files(self) -> None:
         """Called every few seconds, by another thread."""
@@ -83,6 +88,8 @@ def _holds(key: str, stamp: str) -> bool:
 class _Thread(threading.local):
     is_busy = False
     """True while the observer itself works."""
+    before_access: Callable[[], object] | None = None
+    """Set by a handler whose record must be synced. That waits until it holds no lock, since other threads upload."""
 
 
 class Unobserved:
@@ -103,6 +110,7 @@ scripts: Final[list[Callable[..., None]]] = []
 """Called with the caller, the action and the arguments of each access of the script."""
 open_outputs: Final[set[str]] = set()
 """The files that tasks have left open for writing. Later tasks may write to them unobserved."""
+_syncing_threads: Final[set[int]] = set()
 is_worker_process = False
 """Set before a worker process has its slot."""
 _CACHE: Final = os.environ.get("XDG_CACHE_HOME", "").rstrip("/")
@@ -146,11 +154,29 @@ def observing(handler: Callable[..., None], *args: Any) -> None:
     try:
         this_thread.is_busy = True
         handler(sys._getframe(1), *args)
+        if this_thread.before_access is not None:
+            _sync_records(this_thread.before_access)
     except (OSError, TypeError, ValueError):
         # The access itself will fail with such an argument.
         pass
     finally:
         this_thread.is_busy = False
+
+
+def _sync_records(sync: Callable[[], object]) -> None:
+    this_thread.before_access = None
+    if _is_thread_of_fsspec():
+        return
+    _syncing_threads.add(threading.get_ident())
+    try:
+        sync()
+    finally:
+        _syncing_threads.discard(threading.get_ident())
+
+
+def _is_thread_of_fsspec() -> bool:
+    """It uploads the records, and so cannot wait for them."""
+    return threading.current_thread().name == "fsspecIO"
 
 
 def resolve(name: Any, folder: int | None = None) -> str | None:
@@ -210,6 +236,9 @@ def _report_from_helper_thread(
     # This frame would refer to itself, and so keep the tasks' variables and their open files.
     del frames[threading.get_ident()]
     for thread, task in tasks:
+        if thread in _syncing_threads and threading.current_thread().name.startswith(("fsspecIO", "asyncio")):
+            # The task only waits for the journal's store.
+            continue
         if (caller := find_caller(frame, frames.get(thread))) is None:
             continue
         if name == CONNECTION and caller.function is None:

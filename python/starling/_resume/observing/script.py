@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from starling._resume.hooks import launcher
 from starling._resume.journal.executions import Operation
+from starling._resume.journal.records import digest
 from starling._resume.journal.runs import CLOCK_SKEW_SECONDS
 from starling._resume.observing import stamps
 from starling._resume.observing.callers import Caller, Origin
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
 
 _PATHS_MAX: Final = 100_000
+_LINES_MAX: Final = 20_000
+"""Of so many lines that the script appends, a run records a hash."""
 
 
 class ScriptFiles:
@@ -30,13 +33,15 @@ class ScriptFiles:
         self._job = job
         self.has_other_settings = False
         """True if a file that it reads before its first task has changed since the job began."""
-        self._probed: set[str] = set()
+        self._probed: dict[str, int] = {}
+        """How many tasks it had submitted when it first looked at each path."""
         self._listed: set[str] = set()
         self._read: set[str] = set()
         self._edited: set[str] = set()
         self._replaced: dict[str, str] = {}
         """The status of each file before the script has truncated or removed it."""
         self._appended: set[str] = set()
+        self._line_count = 0
         self._is_old: dict[str, bool] = {}
         self._unwarned: set[str] = set()
         self._renamed_from: dict[str, str] = {}
@@ -52,8 +57,8 @@ class ScriptFiles:
             self._note_append(name)
         elif action in ("write", "remove", "move"):
             self._note_write(name, is_edit=action == "write" and (name in self._read or Operation.UPDATE in details))
-        elif action == "append" and self._job.summary.tasks and name in self._appended:
-            self._remember("appends between tasks", name)
+        elif action in ("append", "append_natively") and name in self._appended:
+            self._note_lines(name, details[0])
         if action == "move" and len(self._renamed_from) < _PATHS_MAX:
             self._renamed_from[str(details[0])] = name
             self._note_write(str(details[0]), is_edit=details[0] in self._read)
@@ -64,7 +69,7 @@ class ScriptFiles:
         if not is_read or len(self._probed) >= _PATHS_MAX:
             return
         self._job.policy.prepare_script_access(path, is_listing=kind in (stamps.LISTING, stamps.TREE))
-        self._probed.add(path)
+        self._probed.setdefault(path, self._job.summary.tasks)
         if kind == stamps.LISTING:
             self._listed.add(path)
         if kind != stamps.CONTENTS:
@@ -102,6 +107,15 @@ class ScriptFiles:
             self._unwarned.add(path)
             self.warn_of_appends()
 
+    def _note_lines(self, path: str, data: object) -> None:
+        """Tasks may append to the same file, and then these lines must not count as those of another writer."""
+        if isinstance(data, bytes) and data.endswith(b"\n") and self._line_count + data.count(b"\n") <= _LINES_MAX:
+            for line in data.splitlines():
+                self._line_count += 1
+                self._remember(_verb_for_line(line), path)
+        else:
+            self._remember("appends unknown bytes to", path)
+
     def warn_of_appends(self) -> None:
         """A skipped task returns its result again, and the script cannot tell."""
         if self._unwarned and self._job.summary.resumed:
@@ -133,19 +147,26 @@ class ScriptFiles:
         """True if it has changed the file on the basis of its contents, and nobody has done so since that run."""
         if path in self._edited:
             return True
-        return self._recall("edits between tasks", path) is not None and self._is_no_newer_than_job(path)
+        return self._recall("edits between tasks", path) is not None and self.is_no_newer_than_job(path)
+
+    def has_appended(self, path: str, data: bytes) -> bool:
+        """True if all these lines are recorded as the script's."""
+        return all(self._recall(_verb_for_line(line), path) is not None for line in data.splitlines())
 
     def may_have_appended(self, path: str, is_after_finished_task: bool) -> bool:
         """True if the unknown bytes after those of a task are likely to be the script's."""
-        if _is_log(path) or (is_after_finished_task and path in self._appended):
+        if _is_log(path):
             return True
-        if self._recall("appends between tasks", path) is not None and self._is_no_newer_than_job(path):
+        # An object store gets the script's records only every few seconds.
+        is_unrecorded = self.writes(path) and not self._job.writer.is_local
+        is_unrecorded |= self._recall("appends unknown bytes to", path) is not None
+        if is_unrecorded and (self.is_no_newer_than_job(path) or (is_after_finished_task and path in self._appended)):
             return True
         # Without the launcher, the start of the script is not observed.
         is_new_process = all(run.ended < launcher.imported_at for run in self._job.contents.runs.values())
         return is_new_process and not self._job.options.is_from_start and self.may_have_recreated(path)
 
-    def _is_no_newer_than_job(self, path: str) -> bool:
+    def is_no_newer_than_job(self, path: str) -> bool:
         """It keeps its first answer, since this run goes on to write to the file."""
         if path not in self._is_old:
             file, runs = stamps.FileStamp.parse(stamps.status(path)), self._job.contents.runs.values()
@@ -171,6 +192,9 @@ class ScriptFiles:
     def has_probed(self, path: str) -> bool:
         return path in self._probed
 
+    def count_tasks_before_probe(self, path: str) -> int | None:
+        return self._probed.get(path)
+
     def has_looked_for(self, path: str) -> bool:
         """True if it has read or tested for a file or folder, or has listed its parent."""
         return path in self._probed or os.path.dirname(path) in self._listed
@@ -178,6 +202,10 @@ class ScriptFiles:
     def may_skip_finished_tasks(self) -> bool:
         """True if it has looked at a file that the job writes."""
         return any(map(self.has_looked_for, list(self._job.effects.files))) or any(map(self.writes, list(self._read)))
+
+
+def _verb_for_line(line: bytes) -> str:
+    return f"has appended {digest(line).hex()} to"
 
 
 def _is_copying() -> bool:

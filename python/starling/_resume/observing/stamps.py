@@ -6,7 +6,7 @@ import hashlib
 import importlib.util
 import os
 import stat
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 CONTENTS: Final = "r:"
@@ -81,7 +81,7 @@ def take(key: str, like: str = "") -> str:
         return ""
     found = status(name) if kind in (STATUS, NAMED, EXISTENCE) else of_file(name)
     if kind == TREE and found == FOLDER:
-        return _hash(os.fsencode(repr(sorted(_walk(name)))))
+        return of_tree(name, {})
     return project(kind, found)
 
 
@@ -114,6 +114,15 @@ def of_output(path: str) -> str:
         return f"link {_hash(os.fsencode(os.readlink(path)))}"
     except (OSError, ValueError):
         return of_file(path)
+
+
+def of_database(path: str) -> dict[str, str]:
+    """The stamps of its files, by input. While another connection is open, a commit may change only the log."""
+    found = {STATUS + path: status(path)}
+    log = status(f"{path}-wal")
+    if size_in(log) > 0:
+        found[f"{STATUS}{path}-wal"] = log
+    return found
 
 
 def project(kind: str, stamp: str) -> str:
@@ -157,6 +166,18 @@ def of_listing(folder: str, added: Collection[str] = (), removed: Collection[str
             return MISSING
         names = set()
     return _hash(os.fsencode("/".join(sorted(names.union(added).difference(removed)))))
+
+
+def of_tree(root: str, assumed: Mapping[str, str]) -> str:
+    """The stamp of all files below a folder, if those in `assumed` had that status."""
+    files = dict(_walk(root))
+    for path, found in assumed.items():
+        if path.startswith(f"{root}/"):
+            name = os.path.relpath(path, root)
+            files.pop(name, None)
+            if found not in (MISSING, FOLDER):
+                files[name] = found
+    return _hash(os.fsencode(repr(sorted(files.items()))))
 
 
 def of_source(text: str) -> str:

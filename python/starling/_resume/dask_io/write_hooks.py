@@ -1,0 +1,90 @@
+"""Observes the writes of fsspec and Zarr, which may go to an object store or through native code."""
+
+from __future__ import annotations
+
+import contextvars
+import functools
+import types
+from typing import Any, Final, Protocol
+
+from starling._dask_compat import import_hooks
+from starling._resume.dask_io.location import Location
+from starling._resume.observing.observer import observing, running
+
+
+class Listener(Protocol):
+    def before_open(self, file: Location) -> None:
+        """fsspec is about to open a file for writing."""
+
+    def before_upload(self, file: Location) -> None:
+        """Zarr is about to write an object."""
+
+    def after_upload(self, file: Location) -> None: ...
+
+
+task_thread: Final = contextvars.ContextVar("task_thread", default=0)
+"""The key of the task in `observer.running`. Zarr's event loop inherits it from that thread."""
+clients: Final[list[Listener]] = []
+
+
+@functools.cache
+def install() -> None:
+    import_hooks.after_import("fsspec", _wrap_open)
+    import_hooks.after_import("zarr", _wrap_set)
+
+
+def _listeners() -> list[Listener]:
+    task = running.get(task_thread.get())
+    return list(clients) if task is None else [task.recorder()]
+
+
+@functools.cache
+def _wrap_open(fsspec: types.ModuleType) -> None:
+    original = fsspec.AbstractFileSystem.open
+
+    @functools.wraps(original)
+    def open_file(fs: Any, path: Any, mode: str = "rb", *args: Any, **kwargs: Any) -> Any:
+        if "r" not in mode:
+            observing(_report_open, fs, path, mode)
+        return original(fs, path, mode, *args, **kwargs)
+
+    fsspec.AbstractFileSystem.open = open_file
+
+
+def _report_open(_frame: types.FrameType, fs: Any, path: Any, mode: str) -> None:
+    file = Location.of(fs._strip_protocol(path), fs)
+    is_manifest = "/.starling-" in file.path
+    if is_manifest or ("x" in mode and file.stamp() is not None):
+        return
+    for listener in _listeners():
+        listener.before_open(file)
+
+
+@functools.cache
+def _wrap_set(zarr: types.ModuleType) -> None:
+    import asyncio
+
+    store_class = getattr(zarr.storage, "FsspecStore", None)
+    if store_class is None:
+        return
+    original = store_class.set
+
+    @functools.wraps(original)
+    async def set_object(store: Any, key: str, *args: Any, **kwargs: Any) -> None:
+        # Listeners wait for the store, which must not block the event loop.
+        if _listeners():
+            await asyncio.to_thread(observing, _report_upload, store, key, False)
+        await original(store, key, *args, **kwargs)
+        if _listeners():
+            await asyncio.to_thread(observing, _report_upload, store, key, True)
+
+    store_class.set = set_object
+
+
+def _report_upload(_frame: types.FrameType, store: Any, key: str, has_ended: bool) -> None:
+    file = Location.of(store.path, store.fs).join(key)
+    for listener in _listeners():
+        if has_ended:
+            listener.after_upload(file)
+        else:
+            listener.before_upload(file)

@@ -1,0 +1,92 @@
+"""Replaces the end of a file in place, so that the next run can complete that after a kill.
+
+The *intent* is a file of the journal: a line of JSON, and then the new end. It exists only during the change.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import shutil
+import tempfile
+from typing import IO, TYPE_CHECKING, Final
+
+from starling._resume.effects.copies import Copies
+from starling._resume.journal.contents import Contents
+from starling._resume.journal.executions import TakeBack
+from starling._resume.journal.folder import Folder
+from starling._resume.journal.records import NO_KEY, Kind, encode_json
+from starling._resume.journal.writer import Destination, Writer
+from starling._resume.observing import stamps
+from starling._resume.summary import repeated_effects
+
+if TYPE_CHECKING:
+    from starling._resume.journal_run import JournalRun
+
+BUFFER_BYTES: Final = 16 * 1024 * 1024
+_INTENT: Final = "{}.intent"
+
+
+def replace_end(job: JournalRun, take_back: TakeBack, found: str, start: int, end: IO[bytes]) -> None:
+    """The file has the stamp `found`, and gets `end` from the offset `start`. It keeps its inode, mode and owner."""
+    name = _INTENT.format(job.run)
+    with tempfile.SpooledTemporaryFile(BUFFER_BYTES) as intent:
+        intent.write(encode_json([take_back, stamps.project(stamps.STATUS, found), start]) + b"\n")
+        shutil.copyfileobj(end, intent)
+        intent.seek(0)
+        job.folder.upload(name, intent)
+    end.seek(0)
+    with open(os.open(take_back.path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600), "ab") as file:
+        check_unchanged(take_back.path, found)
+        file.truncate(start)
+        _append_durably(end, file)
+    job.effects.record(take_back)
+    job.writer.sync()
+    job.folder.remove([name])
+
+
+def complete_interrupted(folder: Folder, contents: Contents, copies: Copies) -> None:
+    """If somebody else has written to the file since, it stays as it is, and its missing end goes to the copies."""
+    run = contents.last_run
+    name = _INTENT.format(run)
+    if run not in contents.runs or not folder.has(name):
+        return
+    (intent,) = folder.read_all([name])
+    if intent is None:
+        raise OSError(f"{name} cannot be read")
+    header, has_header, end = intent.partition(b"\n")
+    if has_header:
+        relocation = contents.runs[run].relocation
+        fields, found, start = relocation.load(header)
+        take_back = TakeBack(*fields)
+        path = take_back.path
+        if stamps.status(path) != found and (run, take_back) not in contents.take_backs:
+            if not relocation.may_be_of_original(path) and _complete(path, start, end):
+                contents.take_backs.append((run, take_back))
+                writer = Writer(Destination(folder.location, run, None), lambda reason: None)
+                writer.append(Kind.TAKE_BACK, NO_KEY, encode_json(take_back))
+                writer.end_segment()
+            else:
+                copies.add(path, io.BytesIO(end))
+    folder.remove([name])
+
+
+def _complete(path: str, start: int, end: bytes) -> bool:
+    """False unless the file ends with a first part of `end`."""
+    written = stamps.read_bytes(path, start, len(end) + 1)
+    if written is None or os.path.getsize(path) < start or not end.startswith(written):
+        return False
+    with open(path, "ab") as file:
+        _append_durably(io.BytesIO(end[len(written) :]), file)
+    return True
+
+
+def _append_durably(source: IO[bytes], file: IO[bytes]) -> None:
+    shutil.copyfileobj(source, file, BUFFER_BYTES)
+    file.flush()
+    os.fsync(file.fileno())
+
+
+def check_unchanged(path: str, stamp: str) -> None:
+    if stamps.size_in(stamp) >= 0 and stamps.status(path) != stamps.project(stamps.STATUS, stamp):
+        raise repeated_effects([path], "something else is writing there")

@@ -1,0 +1,74 @@
+"""`TaskRecorder`: writes the records that one execution of a task needs before it changes a file."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from starling._resume.dask_io.location import Location
+from starling._resume.dask_io.write_log import WriteLog, stamps_in
+from starling._resume.journal import contents
+from starling._resume.journal.folder import open_folder
+from starling._resume.journal.records import Kind
+from starling._resume.journal.relocation import is_within
+from starling._resume.journal.save_requests import IS_KNOWN_WRITER, Outputs, SaveRequest
+from starling._resume.journal.writer import Destination, Writer
+from starling._resume.observing import observer
+from starling.errors import ResumeError
+
+
+class TaskRecorder:
+    """It implements `accesses.Recorder` and `write_hooks.Listener`."""
+
+    def __init__(self, writer: Writer, request: SaveRequest, outputs: Sequence[Outputs]) -> None:
+        self._writer = writer
+        self._request = request
+        self._outputs = outputs
+        self._write_log = WriteLog(writer)
+        self._is_durable = not outputs or any(files.syncs_start for files in outputs)
+
+    def log(self, kind: Kind, execution: bytes, body: bytes, is_urgent: bool = False) -> None:
+        self._writer.append(kind, execution, body)
+        self._writer.flush()
+        if is_urgent and not self._writer.is_local:
+            observer.this_thread.before_access = self._writer.sync
+
+    def begin_dataset_file(self, path: str) -> None:
+        self._write_log.begin(Location(path), self._is_durable)
+
+    def before_open(self, file: Location) -> None:
+        if not self._request.flags & IS_KNOWN_WRITER or file.url in self._write_log.pending:
+            return
+        must_be_new = any(files.are_new and is_within(file.url, files.folder_url) for files in self._outputs)
+        is_metadata = posixpath.basename(file.path).startswith("_")
+        if must_be_new and not is_metadata and file.stamp() is not None:
+            self._refuse_foreign_file(file.url)
+        self._write_log.begin(file, self._is_durable)
+
+    def before_upload(self, file: Location) -> None:
+        self._write_log.begin(file, self._is_durable)
+
+    def after_upload(self, file: Location) -> None:
+        # Known outputs are stamped at the end of the task anyway.
+        if not self._outputs:
+            self._write_log.end(file.url)
+
+    def end_dataset_files(self, writes: Mapping[str, list[Any]]) -> None:
+        known = stamps_in(writes)
+        for url in list(self._write_log.pending):
+            self._write_log.end(url, known.get(url))
+
+    def _refuse_foreign_file(self, url: str) -> None:
+        """An existing file may also be that of an earlier attempt of this task."""
+        destination = Destination.decode(self._request.destination)
+        saved = contents.read_job(open_folder(destination.location))
+        info = saved.runs.get(destination.run)
+        if info is None or info.has_recorded_end:
+            return
+        begun = {snapshot.path for run, snapshot in saved.dataset_files if run == destination.run}
+        # The worker's working directory may differ from the client's, which reads like a moved project.
+        if info.relocation.present_path(url) not in begun:
+            raise ResumeError(
+                f"something else has just written {url}: run the program again, which chooses another name"
+            )
