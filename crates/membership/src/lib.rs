@@ -25,6 +25,7 @@ mod machine;
 mod message;
 mod news;
 mod overlay;
+mod process;
 mod scale;
 mod table;
 
@@ -32,4 +33,5 @@ pub use ident::{Ident, MemberKind, Profile};
 pub use machine::{Disconnect, Effect, Membership};
 pub use message::{Departure, Digest, Message, Report, State};
 pub use overlay::{GOSSIP_PEERS, Overlay};
+pub use process::Process;
 pub use table::MEMBERS_MAX;

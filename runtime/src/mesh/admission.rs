@@ -20,14 +20,15 @@
 
 use std::fmt;
 use std::io;
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
 use starling_core::wire::PROTOCOL_VERSION;
+use starling_membership::Process;
 
-use super::access::{Admitted, Keyring};
+use super::access::{Admitted, Keyring, PeerProcess};
 use crate::command::command_name;
 use crate::secret::{Grant, Signature};
 
@@ -116,6 +117,8 @@ pub(crate) struct HandshakePeers<'a> {
     pub(crate) keyring: &'a Keyring,
     pub(crate) me: NodeId,
     pub(crate) peer: NodeId,
+    /// The process of this side.
+    pub(crate) process: Process,
 }
 
 const MAGIC: [u8; 8] = *b"starling";
@@ -197,7 +200,8 @@ enum Prover {
     Listener,
 }
 
-/// A proof of the secret or of a ticket. It is sent with its length in one byte.
+/// A proof of the secret or of a ticket. The prover's [`Process`] follows it, where protocol 12 ignores it. The
+/// length of both precedes them, in one byte.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Proof {
     /// `None` if the signature is made with the secret.
@@ -208,6 +212,7 @@ pub(super) struct Proof {
 /// The data that both sides know once the hellos are exchanged.
 struct Transcript<'a> {
     keyring: &'a Keyring,
+    process: Process,
     plane: Plane,
     version: u32,
     dialer: (NodeId, [u8; 32]),
@@ -228,7 +233,7 @@ impl Transcript<'_> {
     async fn prove(&self, io: &mut (impl AsyncWrite + Unpin), prover: Prover) -> io::Result<()> {
         let proof =
             Proof { grant: self.keyring.credentials().grant, signature: self.keyring.sign(&self.statement(prover)) };
-        let body = postcard::to_stdvec(&proof).map_err(io::Error::other)?;
+        let body = postcard::to_stdvec(&(proof, self.process)).map_err(io::Error::other)?;
         let length = u8::try_from(body.len()).map_err(io::Error::other)?;
         write_message(io, PROOF, &[&[length], body.as_slice()].concat()).await
     }
@@ -242,9 +247,10 @@ impl Transcript<'_> {
         expect(io, PROOF, self.keyring).await?;
         let mut body = vec![0; read_bytes::<1>(io).await?[0].into()];
         io.read_exact(&mut body).await?;
-        let Proof { grant, signature } = postcard::from_bytes(&body).map_err(|_| Refusal::Malformed)?;
+        let (Proof { grant, signature }, rest) = postcard::take_from_bytes(&body).map_err(|_| Refusal::Malformed)?;
+        let process = postcard::from_bytes(rest).ok().map(|reported| PeerProcess { reported, at: Instant::now() });
         match self.keyring.verify(&self.statement(prover), &signature, grant.as_ref(), SystemTime::now()) {
-            Ok(()) => Ok(Admitted { protocol: self.version, grant, is_unverified: false }),
+            Ok(()) => Ok(Admitted { protocol: self.version, grant, is_unverified: false, process }),
             Err(refusal) => {
                 let mut body = [0; 32];
                 body[0] = REASONS.iter().position(|reason| *reason == refusal).unwrap_or_default() as u8;
@@ -310,7 +316,7 @@ pub(crate) async fn dial(
     plane: Plane,
     admit: impl FnOnce(Admitted),
 ) -> Result<(), AdmitError> {
-    let HandshakePeers { keyring, me, peer } = *peers;
+    let HandshakePeers { keyring, me, peer, process } = *peers;
     let local_hello = AdmissionHello::of_dialer(plane, keyring);
     write_hello(io, &local_hello).await?;
     let theirs = read_hello(io).await?;
@@ -319,8 +325,14 @@ pub(crate) async fn dial(
         return Err(Refusal::Version { ours: PROTOCOL_VERSION, theirs: version }.into());
     }
     local_hello.check_secret(&theirs)?;
-    let transcript =
-        Transcript { keyring, plane, version, dialer: (me, local_hello.nonce), listener: (peer, theirs.nonce) };
+    let transcript = Transcript {
+        keyring,
+        process,
+        plane,
+        version,
+        dialer: (me, local_hello.nonce),
+        listener: (peer, theirs.nonce),
+    };
     transcript.prove(io, Prover::Dialer).await?;
     admit(transcript.verify(io, Prover::Listener).await?);
     write_message(io, WELCOME, &[0; 32]).await?;
@@ -333,7 +345,7 @@ pub(crate) async fn listen(
     peers: &HandshakePeers<'_>,
     admit: impl FnOnce(Admitted),
 ) -> Result<Plane, AdmitError> {
-    let HandshakePeers { keyring, me, peer } = *peers;
+    let HandshakePeers { keyring, me, peer, process } = *peers;
     let theirs = read_hello(io).await?;
     let local_hello = AdmissionHello::of_listener(&theirs, keyring);
     write_hello(io, &local_hello).await?;
@@ -343,8 +355,14 @@ pub(crate) async fn listen(
         return Err(Refusal::Version { ours: PROTOCOL_VERSION, theirs: latest }.into());
     }
     local_hello.check_secret(&theirs)?;
-    let transcript =
-        Transcript { keyring, plane, version, dialer: (peer, theirs.nonce), listener: (me, local_hello.nonce) };
+    let transcript = Transcript {
+        keyring,
+        process,
+        plane,
+        version,
+        dialer: (peer, theirs.nonce),
+        listener: (me, local_hello.nonce),
+    };
     let admitted = transcript.verify(io, Prover::Dialer).await?;
     transcript.prove(io, Prover::Listener).await?;
     read_welcome(io, keyring).await?;

@@ -22,8 +22,18 @@ async fn run(dialer: Option<&ClusterSecret>, listener: Option<&ClusterSecret>, s
     let (mut dialer_io, mut listener_io) = (dialer_io.compat(), listener_io.compat());
     let (dialer_admits, listener_admits) = (Cell::new(false), Cell::new(false));
     let (dialer, listener) = (Keyring::new(dialer.cloned()), Keyring::new(listener.cloned()));
-    let dialer_peers = HandshakePeers { keyring: &dialer, me: DIALER, peer: LISTENER };
-    let listener_peers = HandshakePeers { keyring: &listener, me: LISTENER, peer: seen_dialer_id };
+    let dialer_peers = HandshakePeers {
+        keyring: &dialer,
+        me: DIALER,
+        peer: LISTENER,
+        process: starling_membership::Process::default(),
+    };
+    let listener_peers = HandshakePeers {
+        keyring: &listener,
+        me: LISTENER,
+        peer: seen_dialer_id,
+        process: starling_membership::Process::default(),
+    };
     let dialing = async {
         let outcome = dial(&mut dialer_io, &dialer_peers, Plane::Bulk, |_| dialer_admits.set(true)).await;
         drop(dialer_io);
@@ -98,7 +108,12 @@ async fn a_reflected_proof_is_rejected() {
         let (mut read, mut write) = tokio::io::split(listener_io);
         drop(tokio::io::copy(&mut read, &mut write).await);
     });
-    let peers = HandshakePeers { keyring: &Keyring::new(Some(secret)), me: DIALER, peer: LISTENER };
+    let peers = HandshakePeers {
+        keyring: &Keyring::new(Some(secret)),
+        me: DIALER,
+        peer: LISTENER,
+        process: starling_membership::Process::default(),
+    };
     let outcome = dial(&mut dialer_io, &peers, Plane::Control, |_| panic!("admitted an echo")).await;
     assert_eq!(refusal(outcome), Refusal::Unproven);
     drop(dialer_io);
@@ -111,7 +126,12 @@ async fn a_listener_sends_no_proof_to_an_unauthenticated_dialer() {
     let (dialer_io, listener_io) = tokio::io::duplex(1024);
     let (mut dialer_io, mut listener_io) = (dialer_io.compat(), listener_io.compat());
     let listening = tokio::spawn(async move {
-        let peers = HandshakePeers { keyring: &Keyring::new(Some(secret)), me: LISTENER, peer: DIALER };
+        let peers = HandshakePeers {
+            keyring: &Keyring::new(Some(secret)),
+            me: LISTENER,
+            peer: DIALER,
+            process: starling_membership::Process::default(),
+        };
         let outcome = listen(&mut listener_io, &peers, |_| panic!("admitted a stranger")).await;
         drop(listener_io);
         refusal(outcome)
@@ -139,7 +159,12 @@ async fn a_version_mismatch_is_distinguished_from_another_program() {
         let (dialer_io, listener_io) = tokio::io::duplex(1024);
         let (mut dialer_io, mut listener_io) = (dialer_io.compat(), listener_io.compat());
         dialer_io.write_all(&input).await.unwrap();
-        let peers = HandshakePeers { keyring: &Keyring::new(None), me: LISTENER, peer: DIALER };
+        let peers = HandshakePeers {
+            keyring: &Keyring::new(None),
+            me: LISTENER,
+            peer: DIALER,
+            process: starling_membership::Process::default(),
+        };
         assert_eq!(refusal(listen(&mut listener_io, &peers, |_| ()).await), expected);
     }
 }
@@ -150,7 +175,12 @@ async fn a_truncated_hello_is_an_io_error() {
     let (mut dialer_io, mut listener_io) = (dialer_io.compat(), listener_io.compat());
     dialer_io.write_all(&MAGIC).await.unwrap();
     drop(dialer_io);
-    let peers = HandshakePeers { keyring: &Keyring::new(None), me: LISTENER, peer: DIALER };
+    let peers = HandshakePeers {
+        keyring: &Keyring::new(None),
+        me: LISTENER,
+        peer: DIALER,
+        process: starling_membership::Process::default(),
+    };
     assert!(matches!(listen(&mut listener_io, &peers, |_| ()).await, Err(AdmitError::Io(_))));
 }
 

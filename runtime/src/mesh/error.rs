@@ -79,6 +79,20 @@ pub enum MeshError {
         /// The address.
         addr: Multiaddr,
     },
+    /// Another running process has this node's identity, and keeps it. This node's mesh has stopped.
+    #[error(
+        "node {node} runs twice, as {original} and as this process, {copy}, which is refused: one data directory is a \
+         copy of the other; start this node with an empty one"
+    )]
+    #[non_exhaustive]
+    Duplicate {
+        /// The identity.
+        node: NodeId,
+        /// The name and the address of the process that keeps it.
+        original: String,
+        /// Those of this process.
+        copy: String,
+    },
     /// The admission handshake failed. Retrying without a change will not help.
     #[error("{at} and this node do not admit each other: {refusal}")]
     Refused {
@@ -213,4 +227,12 @@ pub enum MeshError {
     /// The mesh was shut down.
     #[error("the mesh is shut down")]
     Closed,
+}
+
+impl MeshError {
+    /// A [`MeshError::Duplicate`].
+    #[doc(hidden)]
+    pub fn duplicate(node: NodeId, original: String, copy: String) -> MeshError {
+        MeshError::Duplicate { node, original, copy }
+    }
 }

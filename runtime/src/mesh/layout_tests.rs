@@ -11,6 +11,7 @@ fn messages_keep_their_layouts() {
     let layouts = [
         streams.into(),
         layout_of::<admission::Proof>(),
+        layout_of::<starling_membership::Process>(),
         layout_of::<wire::PeerMsg>(),
         layout_of::<relay::RelayHeader>(),
         layout_of::<bulk::BlockRequest>(),

@@ -133,9 +133,14 @@ pub(crate) struct Conn {
 }
 
 impl Conn {
+    /// Records the result of the handshake, without letting the peer open streams yet.
+    pub(crate) fn identify(&self, peer: Admitted) {
+        self.admitted_as.get_or_init(|| peer);
+    }
+
     /// Lets the peer open streams of every protocol.
     pub(crate) fn admit(&self, peer: Admitted) {
-        self.admitted_as.get_or_init(|| peer);
+        self.identify(peer);
         self.admitted.store(true, Ordering::Release);
     }
 

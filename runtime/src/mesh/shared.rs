@@ -11,7 +11,7 @@ use libp2p::swarm::ConnectionId;
 use libp2p::{Multiaddr, PeerId, Stream};
 use parking_lot::{Mutex, MutexGuard};
 use starling_core::ids::NodeId;
-use starling_membership::Overlay;
+use starling_membership::{Overlay, Process};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -195,6 +195,10 @@ pub(crate) struct MeshShared {
     pub(crate) access_file: OnceLock<PathBuf>,
     /// Set when a peer with the secret reports that this node's ticket has expired or was revoked.
     pub(crate) dismissal: watch::Sender<Option<Refusal>>,
+    process_id: u64,
+    started: Instant,
+    /// Describes the process that keeps this node's identity, once a peer has refused this one for it.
+    pub(crate) original: watch::Sender<Option<String>>,
     pub(crate) limits: MeshLimits,
     pub(crate) store: Arc<dyn BlockStore>,
     pub(crate) listen_addrs: Vec<Multiaddr>,
@@ -230,6 +234,10 @@ pub(crate) struct MeshShared {
 }
 
 impl MeshShared {
+    pub(crate) fn process(&self) -> Process {
+        Process { id: self.process_id, uptime: self.started.elapsed() }
+    }
+
     pub(crate) fn new(
         node: NodeId,
         keyring: Keyring,
@@ -248,6 +256,9 @@ impl MeshShared {
             keyring: watch::Sender::new(Arc::new(keyring)),
             access_file: OnceLock::new(),
             dismissal: watch::Sender::default(),
+            process_id: rand::random(),
+            started: Instant::now(),
+            original: watch::Sender::default(),
             store,
             listen_addrs,
             dialable,

@@ -44,6 +44,8 @@ pub(crate) enum PeerMsg {
     /// The receiver's ticket is no longer valid, and the sender is closing the connection.
     #[serde(rename = "Dismissed")]
     TicketInvalid(TicketInvalidation),
+    /// The process that is described here has the receiver's identity, and keeps it. Since protocol 13.
+    Duplicate { original: String },
 }
 
 /// Why a ticket is no longer valid.

@@ -169,6 +169,22 @@ async fn a_node_restarted_under_its_key_is_a_member_again() {
     wait_until("both", || second.mesh.members().len() == 2 && scheduler.mesh.members().len() == 2).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn of_two_processes_with_one_key_the_older_stays_even_if_it_connects_later() {
+    let keypair = identity::Keypair::generate_ed25519();
+    let with_key = || NodeSetup { keypair: Some(keypair.clone()), ..NodeSetup::default() };
+    let original = with_key().start().await;
+    // Uptimes are only as exact as a handshake is fast.
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    let nodes = cluster(vec![NodeSetup::scheduler(), with_key()]).await;
+    original.join(&nodes[0]).await;
+    let error = with_deadline("the refusal", nodes[1].mesh.refused_as_duplicate()).await;
+    assert!(error.to_string().contains(&nodes[1].addr().to_string()), "{error}");
+    let is_listed = || nodes[0].mesh.member(original.id()).is_some_and(|member| member.addrs == [original.addr()]);
+    wait_until("the original's address", is_listed).await;
+    assert!(!original.mesh.is_closed());
+}
+
 #[tokio::test]
 async fn a_port_in_use_is_named_with_the_remedy() {
     let first = NodeSetup::default().start().await;

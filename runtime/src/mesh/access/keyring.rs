@@ -75,7 +75,7 @@ impl Keyring {
 
     /// This node's credentials, as its peers see them.
     pub(crate) fn credentials(&self) -> Admitted {
-        Admitted { protocol: PROTOCOL_VERSION, grant: self.grant, is_unverified: false }
+        Admitted { protocol: PROTOCOL_VERSION, grant: self.grant, is_unverified: false, process: None }
     }
 
     pub(crate) fn authority(&self) -> Authority {

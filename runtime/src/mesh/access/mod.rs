@@ -10,11 +10,12 @@ pub(super) mod persistence;
 
 use std::fmt;
 use std::path::PathBuf;
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
 use starling_core::wire::PROTOCOL_VERSION;
+use starling_membership::Process;
 
 pub(crate) use self::keyring::{Keyring, Rotation};
 use super::{Mesh, MeshError, Refusal, Role};
@@ -84,6 +85,23 @@ pub(crate) struct Admitted {
     /// True if the only evidence is the claim of a relay that itself has just a ticket.
     #[serde(skip)]
     pub(crate) is_unverified: bool,
+    /// `None` for a relayed peer, and for one of protocol 12.
+    #[serde(skip)]
+    pub(crate) process: Option<PeerProcess>,
+}
+
+/// The process that a peer has reported in its handshake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PeerProcess {
+    pub(crate) reported: Process,
+    pub(crate) at: Instant,
+}
+
+impl PeerProcess {
+    /// The process with its present uptime.
+    pub(crate) fn current(self) -> Process {
+        Process { uptime: self.reported.uptime.saturating_add(self.at.elapsed()), ..self.reported }
+    }
 }
 
 impl Admitted {
@@ -94,7 +112,12 @@ impl Admitted {
     /// The credentials of a relayed node, as claimed by the relay and capped at the relay's own access.
     pub(crate) fn via_relay(self, relay: Admitted) -> Admitted {
         let grant = if self.access() <= relay.access() { self.grant } else { relay.grant };
-        Admitted { protocol: self.protocol.min(relay.protocol), grant, is_unverified: relay.grant.is_some() }
+        Admitted {
+            protocol: self.protocol.min(relay.protocol),
+            grant,
+            is_unverified: relay.grant.is_some(),
+            process: None,
+        }
     }
 }
 

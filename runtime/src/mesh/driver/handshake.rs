@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use libp2p::Stream;
 use parking_lot::Mutex;
 
+use super::duplicates::admit_unless_contested;
 use crate::mesh::admission::{AdmitError, HandshakePeers, Plane, dial, listen};
 use crate::mesh::net::{self, Conn, OpenError};
 use crate::mesh::shared::{Cmd, DialReply, MeshShared};
@@ -29,8 +30,8 @@ pub(super) async fn admit_dialed(shared: Arc<MeshShared>, conn: Conn, plane: Pla
                 error => MeshError::Broken { node, source: std::io::Error::other(error) },
             })?
             .uncounted();
-        let peers = HandshakePeers { keyring: &keyring, me: shared.node, peer: node };
-        let outcome = dial(&mut stream, &peers, plane, |peer| conn.admit(peer)).await;
+        let peers = HandshakePeers { keyring: &keyring, me: shared.node, peer: node, process: shared.process() };
+        let outcome = dial(&mut stream, &peers, plane, |peer| admit_unless_contested(&shared, &conn, node, peer)).await;
         outcome.map(|()| stream).map_err(|error| match error {
             AdmitError::Refused(refusal) => MeshError::Refused { at: conn.remote.to_string(), refusal },
             AdmitError::Io(source) => MeshError::Broken { node, source },
@@ -64,8 +65,8 @@ pub(super) async fn admit_inbound(shared: Arc<MeshShared>, conn: Conn, mut strea
     };
     conn.closed.run_until_cancelled(shared.accounts.existing(node).spend(Budget::Connections, 1)).await;
     let keyring = shared.keyring();
-    let peers = HandshakePeers { keyring: &keyring, me: shared.node, peer: node };
-    let error = match listen(&mut stream, &peers, |peer| conn.admit(peer)).await {
+    let peers = HandshakePeers { keyring: &keyring, me: shared.node, peer: node, process: shared.process() };
+    let error = match listen(&mut stream, &peers, |peer| admit_unless_contested(&shared, &conn, node, peer)).await {
         Ok(plane) => {
             let authority = keyring.authority();
             drop(shared.cmds.send(Cmd::Admitted { conn, plane, authority, stream, reply: None }).await);

@@ -5,6 +5,7 @@
 
 mod access;
 mod accounts;
+mod duplicates;
 mod handshake;
 mod idle;
 mod members;
@@ -320,17 +321,22 @@ impl MeshDriver {
         let Some(node) = node_of(&conn.peer) else { return };
         if self.leaving {
             if plane == Plane::Control {
-                self.send_last(stream, node, &conn, &self.leave_message());
+                send_last(&self.shared, stream, node, &conn, &self.leave_message());
             }
             self.shared.spawn(guard(self.shared.clone(), conn, authority, None));
             drop(reply.map(|reply| reply.send(Err(MeshError::Closed))));
             return;
         }
+        if let Some(incumbent) = duplicates::find_incumbent(&self.shared, node, conn.admitted()) {
+            let newcomer = duplicates::Newcomer { conn, plane, authority, stream, reply };
+            return self.shared.spawn(duplicates::arbitrate(self.shared.clone(), node, incumbent, newcomer));
+        }
+        conn.admit(conn.admitted());
         let is_full = !self.shared.table().can_admit(node, self.shared.limits.peers_max);
         if is_full || !conn.is_open() {
             if is_full && plane == Plane::Control {
                 tracing::warn!(%node, "a node was rejected: {PEER_LIMIT_MESSAGE}");
-                self.send_last(stream, node, &conn, &PeerMsg::Full);
+                send_last(&self.shared, stream, node, &conn, &PeerMsg::Full);
                 self.shared.spawn(close_later(self.shared.clone(), conn, DownReason::Left));
             } else {
                 self.swarm.close_connection(conn.id);
@@ -364,13 +370,6 @@ impl MeshDriver {
             }
         }
         self.shared.table_changed.send_replace(());
-    }
-
-    /// Sends the only message of a control connection. Its link is not drained when the mesh shuts down.
-    fn send_last(&self, stream: Stream, node: NodeId, conn: &Conn, msg: &PeerMsg) {
-        let (cancel, account) = (self.shared.cancel.child_token(), self.shared.account_on(conn, node));
-        let link = link::spawn(stream, node, conn.admitted(), account, wire::LIMITS, cancel, &self.shared.links);
-        link.tx.try_send(msg.encode()).ok();
     }
 
     fn on_closed(&mut self, peer: PeerId, id: ConnectionId, cause: Option<&ConnectionError>) {
@@ -422,6 +421,8 @@ impl MeshDriver {
             PeerMsg::DialBack { from, to, plane } if to == self.shared.node => self.dial_back(from, plane),
             PeerMsg::DialBack { from, to, .. } if from == sender => self.send(&[to], &msg),
             PeerMsg::DialBack { .. } => {}
+            PeerMsg::Duplicate { original } if access == Access::Full => duplicates::give_way(&self.shared, &original),
+            PeerMsg::Duplicate { .. } => {}
             PeerMsg::Release => self.on_release_request(sender, conn),
             PeerMsg::Released => self.release(sender, conn),
             PeerMsg::Full => {
@@ -524,6 +525,13 @@ impl MeshDriver {
         };
         drop(tokio::time::timeout(CLOSE_TIMEOUT, closing).await);
     }
+}
+
+/// Sends the only message of a control connection. Its link is not drained when the mesh shuts down.
+fn send_last(shared: &MeshShared, stream: Stream, node: NodeId, conn: &Conn, msg: &PeerMsg) {
+    let (cancel, account) = (shared.cancel.child_token(), shared.account_on(conn, node));
+    let link = link::spawn(stream, node, conn.admitted(), account, wire::LIMITS, cancel, &shared.links);
+    link.tx.try_send(msg.encode()).ok();
 }
 
 /// Forwards the messages of a peer to the driver until the peer sends no more, and then closes the connection.
