@@ -18,7 +18,7 @@ mod order_tests;
 
 pub use data_dir::DataDir;
 #[cfg(feature = "entities")]
-pub use node::entities::{admin_of, recover, restore};
+pub use node::entities::{admin_of, recover, restore, restore_replacing};
 #[doc(hidden)]
 pub use node::raise_open_files;
 pub use node::spawning::ActorDef;

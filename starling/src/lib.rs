@@ -175,7 +175,7 @@ pub use starling_core::wire::{JobSummary, KeptName};
 /// ```
 #[cfg(feature = "entities")]
 pub mod entities {
-    pub use starling_actors::{admin_of, recover, restore};
+    pub use starling_actors::{admin_of, recover, restore, restore_replacing};
     pub use starling_entities::{
         Accepts, AdminError, Context, DeadLetter, Durable, Encoded, Entities, Entity, EntityAdmin, EntityError,
         EntityHost, EntityLoad, EntityOverview, EntityRef, EntityStats, EntityTypeOverview, Epoch, Handler, MessageId,

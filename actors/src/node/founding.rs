@@ -13,7 +13,7 @@ use starling_core::ids::NodeId;
 use starling_link::{Hello, NodeStatus, question};
 use starling_quorum::Quorum;
 use starling_runtime::mesh::{Member, Mesh, MeshError, Multiaddr, Role};
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::quorum_member::QuorumMember;
 
@@ -23,6 +23,8 @@ const DIAL_INTERVAL: Duration = Duration::from_millis(250);
 /// The multiple of that interval for nodes that do not vote any more, and the largest number of those.
 const FORMER_MEMBER_INTERVALS: u32 = 8;
 const FORMER_MEMBERS_MAX: usize = 8;
+/// The longest time that a restored node waits for an address to answer.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn may_lead(member: &Member) -> bool {
     matches!(member.info.role, Role::Scheduler | Role::Auto)
@@ -33,6 +35,15 @@ async fn node_at(mesh: &Mesh, addr: &Multiaddr) -> Option<NodeId> {
         Err(MeshError::Itself { .. }) => Some(mesh.node()),
         outcome => outcome.ok(),
     }
+}
+
+/// Dials all addresses before a restored cluster begins to serve, since another node may have the same backup.
+pub(super) async fn search_for_peers(mesh: Mesh, member: QuorumMember, addrs: Vec<Multiaddr>) {
+    if member.quorum.is_unused() {
+        join_all(addrs.iter().map(|addr| timeout(SEARCH_TIMEOUT, node_at(&mesh, addr)))).await;
+        member.report_candidates();
+    }
+    member.quorum.end_search();
 }
 
 /// Founds a cluster once a node answers at each address, if all of them are new and this one has the lowest id. Returns

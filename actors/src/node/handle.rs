@@ -6,6 +6,7 @@ use std::sync::Arc;
 use starling_core::ids::NodeId;
 use starling_runtime::mesh::Mesh;
 
+use super::leader_health::LeaderHealth;
 use super::quorum_member::QuorumMember;
 use super::{NotReady, UnsafeToStop};
 use starling_client::Cluster;
@@ -19,6 +20,7 @@ use starling_link::{Leaders, NodeLog, NodeStatus, ServedDashboard};
 pub struct NodeHandle {
     pub(super) mesh: Mesh,
     pub(super) leaders: Leaders,
+    pub(super) leader_health: LeaderHealth,
     pub(super) quorum_member: Option<QuorumMember>,
     pub(super) node_client: Arc<NodeClient>,
 }
@@ -52,7 +54,9 @@ impl NodeHandle {
     pub fn check_ready(&self) -> Result<(), NotReady> {
         match self.quorum_member.as_ref().filter(|member| !member.is_surplus()) {
             Some(member) if self.has_leader() => member.check_ready(),
-            None if self.leaders.known().is_some_and(|(_, leader)| self.mesh.member(leader).is_some()) => Ok(()),
+            None if self.leaders.known().is_some_and(|(_, leader)| self.mesh.member(leader).is_some()) => {
+                self.leader_health.check_ready()
+            }
             _ => Err(NotReady::NoLeader),
         }
     }

@@ -125,6 +125,10 @@ impl LinkAcceptor {
                 let status = super::status::query_status(&self.mesh, &self.name, &self.leaders, quorum_member);
                 return question::answer(link, status).await;
             }
+            (Ok(Hello::Commits), _) => {
+                let is_stalled = self.quorum_member.is_some_and(|member| member.quorum.view().borrow().is_stalled);
+                return question::answer(link, async { has_leader_lease && !is_stalled }).await;
+            }
             (Ok(Hello::Data), _) => {
                 return question::answer(link, async { self.registry.locations.report(&self.mesh) }).await;
             }

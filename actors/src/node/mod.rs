@@ -10,6 +10,7 @@ mod coordination_actor;
 mod default_directory;
 mod directory_actor;
 mod draining;
+mod duplicates;
 #[cfg(feature = "entities")]
 pub(crate) mod entities;
 mod execution_counters;
@@ -17,6 +18,7 @@ mod failure_bursts;
 mod founding;
 mod handle;
 mod join_retries;
+mod leader_health;
 mod leader_term;
 mod leadership;
 mod limits;
@@ -59,6 +61,7 @@ use tokio::time::timeout;
 
 use self::actor_host::ActorHost;
 pub use self::handle::NodeHandle;
+use self::leader_health::LeaderHealth;
 pub use self::limits::raise_open_files;
 use self::quorum_member::QuorumMember;
 pub use self::readiness::{NotReady, UnsafeToStop};
@@ -119,6 +122,7 @@ struct NodeParts {
     /// The node's quorum membership, if the node can run the scheduler.
     quorum_member: Option<QuorumMember>,
     leaders: Leaders,
+    leader_health: LeaderHealth,
     stopped: watch::Receiver<Option<Stopped>>,
     tasks: Vec<JoinHandle<()>>,
     /// The tasks that found the cluster, or look for a second one.
@@ -191,7 +195,8 @@ impl Node {
     }
 
     /// Succeeds once this node can take the place of another: it has a leader, and if it may lead, the cluster's state
-    /// and any vote that it is due to get. From then on it fails only without a leader. Use it in a readiness probe.
+    /// and any vote that it is due to get. From then on it fails only without a leader that commits, or while its own
+    /// disk hangs. Use it in a readiness probe.
     ///
     /// # Errors
     /// The reason why the node is not ready.
@@ -223,7 +228,13 @@ impl Node {
     pub fn handle(&self) -> NodeHandle {
         let NodeParts { mesh, leaders, quorum_member, node_client, .. } = self.parts();
         let (mesh, leaders, quorum_member) = (mesh.clone(), leaders.clone(), quorum_member.clone());
-        NodeHandle { mesh, leaders, quorum_member, node_client: node_client.clone() }
+        NodeHandle {
+            mesh,
+            leaders,
+            quorum_member,
+            node_client: node_client.clone(),
+            leader_health: self.parts().leader_health.clone(),
+        }
     }
 
     /// The node's role in the cluster, which a joining node learns from the mesh.

@@ -64,6 +64,7 @@ impl QuorumMember {
             data: data.map(|data| data.join(QUORUM_DIRECTORY)),
             rank: rank_of(local_member),
             voters_max: *voters.end(),
+            searches_for_peers: true,
             #[cfg(feature = "entities")]
             table: data.map(|data| super::entities::storage_in(&data.join(QUORUM_DIRECTORY))),
             ..QuorumConfig::new(mesh.node())
@@ -133,6 +134,9 @@ impl QuorumMember {
 
     pub(crate) fn check_ready(&self) -> Result<(), NotReady> {
         let (view, mut ready_in) = (self.quorum.view().borrow().clone(), self.ready_in.lock());
+        if view.is_stalled {
+            return Err(NotReady::Stalled);
+        }
         if *ready_in != Some(view.founded) {
             readiness::check_ready(&view, self.mesh.node(), *self.voters.start(), *self.voters.end())?;
             *ready_in = Some(view.founded).filter(|term| *term != Term::default());

@@ -17,6 +17,9 @@ pub enum NotReady {
     /// The cluster has fewer voters than it is about to have, or this node may soon replace one.
     #[error("the voters are changing")]
     VotersChanging,
+    /// The leader has been unable to commit for seconds, or this node's own disk hangs.
+    #[error("changes are not being stored: a disk hangs or is full, or the leader does not answer")]
+    Stalled,
 }
 
 /// The reason why the cluster would have no leader without a node.
@@ -29,6 +32,9 @@ pub enum UnsafeToStop {
     /// A change of the voters is not complete.
     #[error("the voters are changing")]
     VotersChanging,
+    /// The leader has been unable to commit for seconds.
+    #[error("changes are not being stored: a disk hangs or is full")]
+    Stalled,
     /// Too few other nodes have the cluster's state.
     #[error("only {others} other nodes of {needed} are up, have the cluster's state and could vote")]
     #[non_exhaustive]
@@ -67,6 +73,9 @@ pub(super) fn check_safe_to_stop(
     is_up: impl Fn(NodeId) -> bool,
     may_succeed: impl Fn(NodeId) -> bool,
 ) -> Result<(), UnsafeToStop> {
+    if view.is_dispensable {
+        return Ok(());
+    }
     if !view.voters.contains(&node) && !view.settled_voters.contains(&node) {
         // Without a leader, its copy may be the last one.
         return if view.has_table && view.leader.is_none() { Err(UnsafeToStop::NoLeader) } else { Ok(()) };
@@ -80,6 +89,8 @@ pub(super) fn check_safe_to_stop(
         None => Err(UnsafeToStop::NoLeader),
         Some(_) if view.voters != view.settled_voters => Err(UnsafeToStop::VotersChanging),
         Some(_) if others < needed => Err(UnsafeToStop::Needed { others, needed }),
+        // If this node is the one that cannot write, the others do not need it.
+        Some(_) if view.is_stalled && !view.lagging.contains(&node) => Err(UnsafeToStop::Stalled),
         Some(_) => Ok(()),
     }
 }
@@ -119,6 +130,8 @@ mod tests {
         assert!(is_safe(view(&[1, 2, 3], &[], &[])) && is_safe(view(&[1], &[2], &[])));
         assert!(!is_safe(view(&[1, 2, 3], &[], &[3])) && !is_safe(view(&[1, 2, 9], &[], &[])));
         assert!(is_safe(view(&[1, 2, 3], &[4], &[3])) && !is_safe(view(&[1, 2, 3], &[4], &[3, 4])));
+        assert!(!is_safe(View { is_stalled: true, ..view(&[1, 2, 3], &[], &[]) }));
+        assert!(is_safe(View { is_stalled: true, ..view(&[1, 2, 3], &[], &[2]) }));
         assert!(!is_safe(View { has_table: true, leader: None, ..view(&[1], &[2], &[]) }));
         assert!(!is_safe(view(&[2], &[4], &[])) && is_safe(View { has_table: true, ..view(&[2], &[4], &[]) }));
     }

@@ -27,6 +27,7 @@ use super::coordination_actor::CoordinationActor;
 use super::directory_actor::DirectoryActor;
 use super::execution_counters::ExecutionCounters;
 use super::join_retries::JoinRetries;
+use super::leader_health::LeaderHealth;
 use super::leadership::{LeaderInboxes, Leadership};
 use super::link_acceptor::LinkAcceptor;
 use super::profiler::Profiler;
@@ -40,7 +41,7 @@ use super::ticket_expiry::watch_ticket_validity;
 use super::vitals::VitalsServer;
 use super::worker_actor::WorkerActor;
 use super::worker_loop::{RegisteredLink, WorkerLoop};
-use super::{Node, NodeParts, RetirementHandle, default_directory, founding, limits, worker_actor};
+use super::{Node, NodeParts, RetirementHandle, default_directory, duplicates, founding, limits, worker_actor};
 use crate::data_dir::{ClaimedDirectory, peers};
 use crate::node_config::{MeshOptions, NTHREADS_MAX, NodeConfig, NodeRole, Stopped};
 use starling_client::NodeClient;
@@ -88,6 +89,9 @@ impl Node {
             Some(directory) => Some(Box::pin(default_directory::claim(directory, &config, &options)).await?),
             None => None,
         };
+        if let Some(claimed) = &claimed {
+            Box::pin(duplicates::check_join_addresses(claimed, &config)).await?;
+        }
         let mesh_config = MeshConfig {
             keypair: claimed.as_ref().map(|claimed| claimed.keypair.clone()),
             listen: config.listen.clone(),
@@ -97,9 +101,13 @@ impl Node {
         };
         let served_store = ServedStore::new(store.clone());
         let (mesh, events) = Mesh::start(mesh_config, served_store.clone()).await?;
-        let started =
-            async { Startup::new(config, options, mesh.clone(), store, claimed)?.run(events, &served_store).await }
-                .await;
+        let startup =
+            async { Startup::new(config, options, mesh.clone(), store, claimed)?.run(events, &served_store).await };
+        let started = tokio::select! {
+            biased;
+            error = mesh.refused_as_duplicate() => Err(error.into()),
+            started = Box::pin(startup) => started,
+        };
         if started.is_err() {
             mesh.shutdown().await;
         }
@@ -190,6 +198,9 @@ impl Startup {
         if self.config.role.may_lead() {
             self.start_quorum(saved_peers).await?;
         }
+        let (stop, stopped) = watch::channel(None);
+        let quorum = self.quorum_member.as_ref().map(|member| member.quorum.clone());
+        self.tasks.push(spawn(duplicates::stop_when_refused(self.mesh.refused_as_duplicate(), quorum, stop.clone())));
         let node_client = self.create_node_client();
         let (snapshot_client, snapshots) = self.start_snapshots()?;
         let spawner = Arc::new(Spawner::new(self.host.arbiters(), node_client.clone(), snapshot_client.clone()));
@@ -211,7 +222,6 @@ impl Startup {
         self.accept_links(events, &node_client, &snapshots);
         let founding = self.start_founding();
         self.join_cluster().await?;
-        let (stop, stopped) = watch::channel(None);
         let (registration_task, retirement) = if self.config.role.runs_tasks() {
             let (worker, retirement) = self.start_worker(&node_client, served_store)?;
             let first_link = self.register_worker(&worker).await?;
@@ -225,7 +235,13 @@ impl Startup {
         self.watch_stop_conditions(stop);
         // These never end by themselves, so they start when nothing can fail any more.
         self.tasks.extend([spawn(snapshot_client.follow_voters()), spawn(snapshots.clone().delete_obsolete())]);
+        let leader_health = LeaderHealth::new(directory_link);
+        // Workers are many, and run their tasks without commits.
+        if self.quorum_member.is_none() && (self.config.role == NodeRole::Service || self.has_durable_types()) {
+            self.tasks.push(spawn(leader_health.clone().poll(self.mesh.clone(), self.leaders.clone())));
+        }
         let parts = NodeParts {
+            leader_health,
             name: self.config.name,
             role: self.config.role,
             mesh: self.mesh,
@@ -366,17 +382,22 @@ impl Startup {
                 self.config.join.clone(),
             ));
         }
-        #[cfg(feature = "entities")]
-        let has_durable_types = self.entities.as_ref().is_some_and(|entities| entities.has_durable_types());
-        #[cfg(not(feature = "entities"))]
-        let has_durable_types = false;
+        tasks.spawn(founding::search_for_peers(self.mesh.clone(), member.clone(), self.config.join.clone()));
         tasks.spawn(founding::dial_lost_members(
             self.mesh.clone(),
             member.clone(),
             self.config.join.clone(),
-            has_durable_types,
+            self.has_durable_types(),
         ));
         tasks
+    }
+
+    fn has_durable_types(&self) -> bool {
+        #[cfg(feature = "entities")]
+        if let Some(entities) = &self.entities {
+            return entities.has_durable_types();
+        }
+        false
     }
 
     /// Joins the mesh, unless the node already has. A node that can lead then bootstraps a cluster or awaits a leader.
@@ -468,7 +489,10 @@ impl Startup {
                 Ok(None) if self.config.role == NodeRole::Worker => {
                     Err(self.joined.clone().map_or(NodeError::NoJoin, NodeError::NoScheduler))
                 }
-                Err(NodeError::Mesh(MeshError::Timeout { .. })) if self.config.role.may_lead() => Ok(None),
+                // The error is that of any node that was asked, which may be gone for good.
+                Err(NodeError::Mesh(error)) if self.config.role.may_lead() && !matches!(error, MeshError::Closed) => {
+                    Ok(None)
+                }
                 first_link => first_link,
             }
         };

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use clap::{Args, Subcommand};
 use futures::TryStreamExt;
 use serde_json::{Value, json};
-use starling_actors::{admin_of, recover, restore};
+use starling_actors::{admin_of, recover, restore, restore_replacing};
 use starling_core::ids::NodeId;
 use starling_entities::{DeadLetter, Encoded, EntityAdmin, EntityOverview, StoredEntity};
 use starling_runtime::command::command_name;
@@ -52,6 +52,9 @@ enum EntitiesCommand {
         /// The new data directory.
         #[arg(long, value_name = "DIRECTORY")]
         data_dir: PathBuf,
+        /// Stop the original cluster when the two meet, even if it still serves.
+        #[arg(long)]
+        replace: bool,
     },
     /// Make a stopped node the only voter of a new cluster with its state, after most voters are lost for good.
     Recover {
@@ -148,7 +151,10 @@ pub(super) fn entities(options: &EntitiesOptions) -> Result<(), CliError> {
             let bytes = bytesize::ByteSize(admin.backup(file).await?);
             print(format_args!("wrote {bytes} to {}", file.display()))
         }),
-        EntitiesCommand::Restore { backup, data_dir } => {
+        EntitiesCommand::Restore { backup, data_dir, replace: true } => {
+            print_next_steps(restore_replacing(&backup.file, data_dir).map(|()| data_dir)?)
+        }
+        EntitiesCommand::Restore { backup, data_dir, replace: false } => {
             print_next_steps(restore(&backup.file, data_dir).map(|()| data_dir)?)
         }
         EntitiesCommand::Recover { data_dir } => print_next_steps(recover(data_dir).map(|()| data_dir)?),

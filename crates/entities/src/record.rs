@@ -19,6 +19,8 @@ use crate::suspicions::Suspicions;
 
 /// The version of the encoding of a record.
 const FORMAT: u8 = 1;
+/// Stands for a row that fails its checksum. No release decodes it.
+pub(crate) const DAMAGED_RECORD: &[u8] = b"";
 /// The first byte of all keys in the index of due times.
 pub(crate) const DUE_PREFIX: &[u8] = b"r";
 
@@ -60,6 +62,7 @@ impl Record {
                     postcard::take_from_bytes(rest).map_err(|error| format!("it is damaged: {error}"))?;
                 Ok(Record { suspicions: postcard::from_bytes(rest).unwrap_or_default(), ..record })
             }
+            None => Err("it is damaged on disk, and no other node has an intact copy".to_owned()),
             _ => Err("a later release of Starling wrote it".to_owned()),
         }
     }

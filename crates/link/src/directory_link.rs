@@ -131,6 +131,11 @@ impl DirectoryLink {
         }
     }
 
+    /// Returns whether the link is open. A leader closes it when it loses its quorum.
+    pub fn is_connected(&self) -> bool {
+        self.shared.outbox.borrow().is_some()
+    }
+
     /// Reports that an actor spawned here has started or stopped, over this link or the next one.
     pub fn report(&self, report: FromNode) {
         let mut reports = self.shared.reports();

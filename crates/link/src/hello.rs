@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_core::coordination::SessionId;
 use starling_core::ids::{Attempt, ClientId, NodeId, TaskId, Term, WorkerId};
-use starling_core::protocol::{V11, V12};
+use starling_core::protocol::{V11, V12, V13};
 use starling_core::wire::{KindInfo, WorkerInfo};
 use starling_remote::Actors;
 use starling_runtime::mesh::{Access, Link, LinkTerms, Mesh, MeshError};
@@ -76,6 +76,8 @@ pub enum Hello {
     /// To a node that can lead: requests its report on entities. The answer is an optional
     /// [`EntityOverview`](starling_core::protocol::EntityOverview), which only the leader has.
     EntityOverview,
+    /// To the leader: asks whether it still leads, and commits in time. The answer is a boolean.
+    Commits,
 }
 
 impl Hello {
@@ -101,6 +103,7 @@ impl Hello {
             Hello::ActorMetrics => LinkTerms::new("the metrics of actors", Viewer, Worker).since(V11),
             Hello::EntityAdmin => LinkTerms::new("managing entities", Full, Full).since(V12),
             Hello::EntityOverview => LinkTerms::new("the metrics of entities", Viewer, Full).since(V12),
+            Hello::Commits => LinkTerms::new("the health of the leader", Viewer, Full).since(V13),
             Hello::Status
             | Hello::Data
             | Hello::WhoHas { .. }

@@ -25,16 +25,22 @@ impl QuorumShared {
     pub(crate) async fn answer(&self, from: NodeId, request: &[u8]) -> Bytes {
         let answer = self.handle_request(from, request).await.unwrap_or_else(QuorumAnswer::Refused);
         self.wake.notify_one();
-        wire::encode(&answer).unwrap_or_default()
+        let encoded = match answer {
+            // Only members of the same cluster get these answers.
+            QuorumAnswer::Append(_) | QuorumAnswer::Heartbeat(_) | QuorumAnswer::Vote(_) => {
+                wire::encode(&(answer, self.rpc.health_report()))
+            }
+            _ => wire::encode(&answer),
+        };
+        encoded.unwrap_or_default()
     }
 
     async fn handle_request(&self, from: NodeId, request: &[u8]) -> Result<QuorumAnswer, QuorumRefusal> {
         let envelope = wire::decode_request(from, request);
-        if let Some(RequestEnvelope { request: QuorumRequest::Summary(theirs), cluster, .. }) = &envelope {
-            if self.store.hard_state().cluster.is_some_and(|own| own != *cluster) {
-                self.on_summary(from, Some(*theirs));
-            }
-            return Ok(QuorumAnswer::Summary(self.summary()));
+        if let Some(RequestEnvelope { request, cluster, .. }) = &envelope
+            && let Some(answer) = self.answer_stranger(from, *cluster, request)
+        {
+            return Ok(answer);
         }
         if self.problem().is_some() {
             return Err(QuorumRefusal::Stopped);
@@ -45,13 +51,23 @@ impl QuorumShared {
             return Err(QuorumRefusal::NoTableStorage);
         }
         self.check_cluster(from, envelope.cluster, &envelope.request).await?;
+        if self.is_write_hung()
+            && !matches!(envelope.request, QuorumRequest::Heartbeat { .. } | QuorumRequest::Leave { .. })
+        {
+            return Err(QuorumRefusal::Stopped);
+        }
         match envelope.request {
             QuorumRequest::Append(append) => Ok(QuorumAnswer::Append(self.append(append).await?)),
             QuorumRequest::Heartbeat { vote, has_quorum } => {
-                // A heartbeat has no entries, so it fits every log.
-                let append = AppendRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-                let answer = self.append(append).await?;
+                if has_quorum {
+                    self.note_leader_health(envelope.health, &envelope.lagging);
+                }
+                let answer = self.heartbeat(vote).await?;
                 if has_quorum && !matches!(answer, AppendResponse::HigherVote(_)) {
+                    self.rpc.health.set_stalled(envelope.health.is_some_and(|report| report.is_stalled));
+                    if let Some(report) = envelope.health {
+                        self.rpc.record_report(from, report);
+                    }
                     self.rpc.lease.leader_has_quorum(Instant::now());
                     *self.rpc.lagging.lock() = envelope.lagging;
                 }
@@ -59,6 +75,9 @@ impl QuorumShared {
             }
             QuorumRequest::Vote(request) => {
                 let term = request.vote.leader_id.term;
+                if !self.rpc.lease.admit_vote(term, Instant::now()) {
+                    return Err(QuorumRefusal::Stopped);
+                }
                 let answer = self.raft.vote(request).await.map_err(|_| QuorumRefusal::Stopped)?;
                 if answer.vote_granted {
                     self.rpc.lease.observe_term(term);
@@ -70,8 +89,24 @@ impl QuorumShared {
             QuorumRequest::HasTableStorage => Ok(QuorumAnswer::HasTableStorage(self.rpc.table.is_some())),
             QuorumRequest::TablePage(page) => self.table_page(page).await,
             QuorumRequest::Leave { is_pinned } => Ok(QuorumAnswer::Leave(self.on_leave(from, is_pinned))),
-            QuorumRequest::Summary(_) => Err(QuorumRefusal::Malformed),
+            QuorumRequest::ReadRow { key, index } => self.answer_row(key, index).await.ok_or(QuorumRefusal::Stopped),
+            QuorumRequest::Summary(_) | QuorumRequest::Standing(_) => Err(QuorumRefusal::Malformed),
         }
+    }
+
+    /// Openraft handles nothing during a write. A heartbeat does not wait for that, so slow disks cost no lease.
+    async fn heartbeat(&self, vote: Vote) -> Result<AppendResponse, QuorumRefusal> {
+        if self.store.latency.data_wait().is_some()
+            && self.store.hard_state().vote == Some(vote)
+            && self.rpc.lease.promise(vote.leader_id.term, Instant::now(), self.config.timeouts.follower_lease())
+        {
+            return Ok(AppendResponse::Success);
+        }
+        if self.is_write_hung() {
+            return Err(QuorumRefusal::Stopped);
+        }
+        // A heartbeat has no entries, so it fits every log.
+        self.append(AppendRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None }).await
     }
 
     /// Pages have only committed rows, so those of a deposed leader are valid too.

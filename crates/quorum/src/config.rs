@@ -27,6 +27,9 @@ pub struct QuorumConfig {
     pub log_bytes_max: u64,
     /// The storage of the key-value table. Once the cluster has a table, a node without one neither votes nor leads.
     pub table: Option<Arc<dyn TableStorage>>,
+    /// True if the caller looks for other nodes, and reports the [end of that](crate::Quorum::end_search). A restored
+    /// cluster does not begin to serve before.
+    pub searches_for_peers: bool,
 }
 
 impl QuorumConfig {
@@ -40,6 +43,7 @@ impl QuorumConfig {
             timeouts: RaftTimeouts::default(),
             log_bytes_max: 8 * 1024 * 1024,
             table: None,
+            searches_for_peers: false,
         }
     }
 }
@@ -76,6 +80,31 @@ impl RaftTimeouts {
     /// The time after a heartbeat during which a follower neither votes nor starts an election.
     pub(crate) fn follower_lease(&self) -> Duration {
         self.lease + self.lease / 10
+    }
+
+    /// The duration from which a write counts as slow: 0.9 s by default.
+    pub(crate) fn slow_write(&self) -> Duration {
+        self.lease * 3 / 4
+    }
+
+    /// The duration from which a write counts as hung: 3 s by default.
+    pub(crate) fn hung_write(&self) -> Duration {
+        self.lease * 5 / 2
+    }
+
+    /// The wait for a commit from which a cluster counts as stalled: 7.2 s by default.
+    pub(crate) fn stalled_commit(&self) -> Duration {
+        self.lease * 6
+    }
+
+    /// The time without a write after which a disk is probed: 1.8 s by default.
+    pub(crate) fn probe_interval(&self) -> Duration {
+        self.lease * 3 / 2
+    }
+
+    /// The time without a quorum that an election does not explain: 4.8 s by default.
+    pub(crate) fn outage(&self) -> Duration {
+        self.lease * 4
     }
 
     /// Returns whether the timeouts are in range and consistent.

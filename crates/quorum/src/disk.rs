@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{File, OpenOptions, TryLockError};
-use std::io::{self, Write};
+use std::io::{self, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -28,9 +28,18 @@ pub trait Disk: Send + 'static {
     fn append(&mut self, name: &str, data: &[u8]) -> io::Result<()>;
     /// Truncates the file to `len` bytes.
     fn truncate(&mut self, name: &str, len: u64) -> io::Result<()>;
+    /// Deletes the file.
+    fn remove(&mut self, _name: &str) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Syncs a write without a meaning, which shows whether an idle disk still works.
+    fn probe(&mut self) -> io::Result<()> {
+        Ok(())
+    }
     /// The path or name of the file, for error messages.
     fn display_path(&self, name: &str) -> String;
     /// Returns whether the calls never block. Otherwise they run on a thread for blocking calls.
+    /// Instead of blocking, a fast disk may fail with [`io::ErrorKind::WouldBlock`], and is then polled.
     fn is_fast(&self) -> bool {
         false
     }
@@ -42,7 +51,7 @@ pub struct DirectoryDisk {
     path: PathBuf,
     append_file: Option<(String, File)>,
     /// The open file carries the lock.
-    _lock: File,
+    lock: File,
 }
 
 impl DirectoryDisk {
@@ -57,7 +66,7 @@ impl DirectoryDisk {
         }
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(path.join("lock"))?;
         match lock.try_lock() {
-            Ok(()) => Ok(DirectoryDisk { path: path.to_owned(), append_file: None, _lock: lock }),
+            Ok(()) => Ok(DirectoryDisk { path: path.to_owned(), append_file: None, lock }),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
             Err(TryLockError::Error(error)) => Err(error),
         }
@@ -134,6 +143,17 @@ impl Disk for DirectoryDisk {
         file.sync_all()
     }
 
+    fn remove(&mut self, name: &str) -> io::Result<()> {
+        std::fs::remove_file(self.path.join(name))?;
+        self.sync_directory()
+    }
+
+    fn probe(&mut self) -> io::Result<()> {
+        self.lock.rewind()?;
+        self.lock.write_all(b"\n")?;
+        self.lock.sync_data()
+    }
+
     fn display_path(&self, name: &str) -> String {
         self.path.join(name).display().to_string()
     }
@@ -182,6 +202,11 @@ impl Disk for MemoryDisk {
     fn truncate(&mut self, name: &str, len: u64) -> io::Result<()> {
         let len = usize::try_from(len).unwrap_or(usize::MAX);
         self.files().entry(name.to_owned()).or_default().truncate(len);
+        Ok(())
+    }
+
+    fn remove(&mut self, name: &str) -> io::Result<()> {
+        self.files().remove(name);
         Ok(())
     }
 

@@ -14,9 +14,9 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::compaction::Compaction;
 use crate::conflict::Resolution;
-use crate::members;
+use crate::members::{self, MembershipChange};
 use crate::node::configs;
-use crate::raft::{AppendResponse, Metrics, Vote};
+use crate::raft::{AppendResponse, LogId, Metrics, Vote};
 use crate::shared::QuorumShared;
 use crate::wire::{QuorumAnswer, QuorumRequest};
 
@@ -49,16 +49,19 @@ pub(crate) async fn run(shared: Arc<QuorumShared>) -> DriverEnd {
             () = sleep_until(tick.min(driver.wake_at)) => {}
         }
         metrics.mark_unchanged();
+        driver.shared.reconsider_rival();
         let resolution = driver.shared.resolution.lock().take();
         match resolution {
             Some(Resolution::Abandon) => return DriverEnd::Abandoned,
             Some(Resolution::Halt(reason)) => driver.shared.halt(reason).await,
             None => {}
         }
+        driver.wake_at = Instant::now() + driver.shared.config.timeouts.lease / 4;
         if driver.shared.is_running() && driver.shared.store.halted().is_none() {
             driver.step(Instant::now()).await;
         }
         driver.shared.update_view();
+        driver.shared.record_service();
     }
     driver.shared.update_view();
     DriverEnd::Stopped
@@ -73,6 +76,11 @@ enum BackgroundOutcome {
     },
     /// The membership change has succeeded, failed or timed out.
     MembersChanged,
+    Probed,
+    /// The other nodes were asked whether this node's unused cluster may begin to serve.
+    Surveyed {
+        may_serve: bool,
+    },
 }
 
 struct QuorumDriver {
@@ -90,6 +98,8 @@ struct QuorumDriver {
     is_pre_voting: bool,
     is_changing_members: bool,
     member_change_at: Instant,
+    /// The time since which new learners have waited to be added.
+    learners_wanted_at: Option<Instant>,
     compaction: Compaction,
     /// The earliest time at which nodes of other clusters are asked again.
     strangers_at: Instant,
@@ -103,6 +113,11 @@ struct QuorumDriver {
     transfer_ready_since: Option<Instant>,
     /// The earliest time for the next handover, after one has failed.
     next_transfer_at: Instant,
+    next_resignation_at: Instant,
+    /// The last applied entry, and the time since which this leader has waited for the next one.
+    awaited_commit: Option<(Option<LogId>, Instant)>,
+    is_probing: bool,
+    is_surveying: bool,
 }
 
 impl QuorumDriver {
@@ -120,6 +135,7 @@ impl QuorumDriver {
             is_pre_voting: false,
             is_changing_members: false,
             member_change_at: now,
+            learners_wanted_at: None,
             compaction: Compaction::new(now),
             strangers_at: now,
             term: 0,
@@ -127,6 +143,10 @@ impl QuorumDriver {
             last_answers: BTreeMap::new(),
             transfer_ready_since: None,
             next_transfer_at: now,
+            next_resignation_at: now,
+            awaited_commit: None,
+            is_probing: false,
+            is_surveying: false,
         }
     }
 
@@ -140,26 +160,47 @@ impl QuorumDriver {
                 }
             }
             BackgroundOutcome::MembersChanged => self.is_changing_members = false,
+            BackgroundOutcome::Probed => self.is_probing = false,
+            BackgroundOutcome::Surveyed { may_serve } => {
+                self.is_surveying = false;
+                if may_serve && self.shared.resolution.lock().is_none() && self.shared.store.halted().is_none() {
+                    self.campaign_alone(Instant::now());
+                }
+            }
         }
     }
 
     async fn step(&mut self, now: Instant) {
-        self.wake_at = now + self.shared.config.timeouts.lease / 4;
         let metrics = self.shared.metrics();
         if self.shared.is_blocked_on_disk(&metrics) {
             // Let the other voters elect another leader.
             return;
         }
+        self.probe_idle_disk();
         if self.shared.is_elected(&metrics) {
             self.step_as_leader(&metrics, now).await;
         } else {
             self.transfer_ready_since = None;
             *self.shared.transfer_deadline.lock() = None;
+            self.awaited_commit = None;
             self.shared.leaving.lock().clear();
             self.step_as_follower(&metrics, now);
         }
         self.ask_strangers(now);
         self.compaction.step(&self.shared, &metrics, now).await;
+    }
+
+    fn probe_idle_disk(&mut self) {
+        let disk = self.shared.store.latency.current();
+        if self.is_probing || !disk.pending.is_zero() || disk.idle < self.shared.config.timeouts.probe_interval() {
+            return;
+        }
+        self.is_probing = true;
+        let store = Arc::clone(&self.shared.store);
+        self.tasks.spawn(async move {
+            store.probe().await;
+            BackgroundOutcome::Probed
+        });
     }
 
     fn ask_strangers(&mut self, now: Instant) {
@@ -170,7 +211,7 @@ impl QuorumDriver {
             self.strangers_at = now + self.shared.config.timeouts.heartbeat;
             let shared = Arc::clone(&self.shared);
             self.tasks.spawn(async move {
-                shared.exchange_summaries(node).await;
+                shared.compare_clusters(node).await;
                 BackgroundOutcome::Nothing
             });
         }
@@ -190,12 +231,16 @@ impl QuorumDriver {
         }
         let members = metrics.membership_config.nodes().map(|(node, _)| *node);
         *self.shared.rpc.lagging.lock() = members.filter(|node| !self.is_ready(metrics, *node, now)).collect();
+        self.watch_commits(metrics, now);
         let deadline = *self.shared.transfer_deadline.lock();
         if let Some(deadline) = deadline {
             if now < deadline {
                 return self.wake_by(deadline);
             }
-            tracing::warn!("no other node took over, so this node stays the leader");
+            // During a hung write, this node does not learn of its successor.
+            if !self.shared.is_write_hung() {
+                tracing::warn!("no other node took over, so this node stays the leader");
+            }
             *self.shared.transfer_deadline.lock() = None;
             self.next_transfer_at = now + self.shared.config.timeouts.replace_voter_after;
         }
@@ -203,8 +248,10 @@ impl QuorumDriver {
             self.heartbeat_at = now + self.shared.config.timeouts.heartbeat;
             self.send_heartbeats(metrics, now);
             self.heartbeats = self.heartbeats.wrapping_add(1);
-            // While openraft waits for disk space it would queue these heartbeats, and send them all afterwards.
-            if self.heartbeats.is_multiple_of(HEARTBEATS_PER_RAFT_HEARTBEAT) && self.shared.store.disk_full().is_none()
+            // While openraft waits for the disk it would queue these heartbeats, and send them all afterwards.
+            if self.heartbeats.is_multiple_of(HEARTBEATS_PER_RAFT_HEARTBEAT)
+                && self.shared.store.disk_full().is_none()
+                && !self.shared.is_write_hung()
             {
                 let _ = self.shared.raft.trigger().heartbeat().await;
             }
@@ -214,6 +261,26 @@ impl QuorumDriver {
             self.maintain_members(metrics, now);
             self.transfer_to_pinned_voter(metrics, now);
         }
+        if now >= self.next_resignation_at
+            && let Some(reason) = self.shared.reason_to_resign(metrics, now)
+        {
+            tracing::warn!("this node resigns as the leader: {reason}");
+            let election_time = self.shared.config.timeouts.follower_lease() * 4;
+            *self.shared.transfer_deadline.lock() = Some(now + election_time);
+            self.next_resignation_at = now + election_time * 2;
+        }
+    }
+
+    /// Decides whether the cluster is stalled.
+    fn watch_commits(&mut self, metrics: &Metrics, now: Instant) {
+        let applied = metrics.last_applied;
+        self.awaited_commit.take_if(|(before, _)| *before != applied);
+        if metrics.last_log_index > applied.map(|id| id.index) {
+            self.awaited_commit.get_or_insert((applied, now));
+        }
+        let time_limit = self.shared.config.timeouts.stalled_commit();
+        let is_overdue = self.awaited_commit.is_some_and(|(_, since)| now >= since + time_limit);
+        self.shared.rpc.health.set_stalled(is_overdue || self.shared.cannot_commit(metrics, now));
     }
 
     /// Sends all members a heartbeat, which reports whether this leader has a quorum. A newly elected leader has one.
@@ -228,7 +295,9 @@ impl QuorumDriver {
                 match answer {
                     Ok(QuorumAnswer::Heartbeat(AppendResponse::HigherVote(_))) => {
                         // Openraft's own heartbeat gets the same answer and makes this leader a follower.
-                        let _ = shared.raft.trigger().heartbeat().await;
+                        if !shared.is_write_hung() {
+                            let _ = shared.raft.trigger().heartbeat().await;
+                        }
                     }
                     Ok(QuorumAnswer::Heartbeat(_)) => shared.rpc.lease.record_ack(vote.leader_id.term, to, now),
                     Ok(_) | Err(_) => {}
@@ -250,11 +319,12 @@ impl QuorumDriver {
         for node in members {
             let is_responsive = self.shared.rpc.lease.has_acked(self.term, node, now, timeouts.lease);
             let last_answer = self.last_answers.entry(node).or_insert(now);
-            if is_responsive || node == self.shared.config.node {
+            if (is_responsive && !self.shared.has_hung_disk(node)) || node == self.shared.config.node {
                 *last_answer = now;
             }
         }
-        if self.is_changing_members || now < self.member_change_at || self.shared.store.disk_full().is_some() {
+        let can_write = self.shared.store.disk_full().is_none() && !self.shared.is_write_hung();
+        if self.is_changing_members || now < self.member_change_at || !can_write {
             return;
         }
         let live = self.shared.hints.lock().live.clone();
@@ -266,7 +336,15 @@ impl QuorumDriver {
         };
         let leaving = self.shared.leaving.lock().clone();
         let change = members::next_change(metrics, &live, is_ready, is_gone, &leaving, self.shared.config.voters_max);
+        let wanted_at = self.learners_wanted_at.take().unwrap_or(now);
         let Some(change) = change else { return };
+        // A lease outlasts its voters, which may be back with empty disks. They must not join a cluster without a quorum.
+        let is_confirmed =
+            self.shared.rpc.lease.is_held(self.term, self.shared.config.node, configs(metrics), now, now - wanted_at);
+        if matches!(change, MembershipChange::AddLearners(_)) && !is_confirmed {
+            self.learners_wanted_at = Some(wanted_at);
+            return;
+        }
         tracing::info!(?change, "changing the quorum's membership");
         self.is_changing_members = true;
         self.member_change_at = now + timeouts.heartbeat;
@@ -280,12 +358,12 @@ impl QuorumDriver {
         });
     }
 
-    /// Returns whether the node is responsive and lags by at most a few log entries.
+    /// Returns whether the node is responsive, can write, and lags by at most a few log entries.
     fn is_ready(&self, metrics: &Metrics, node: NodeId, now: Instant) -> bool {
         let matching = metrics.replication.as_ref().and_then(|all| all.get(&node).copied().flatten());
         let is_caught_up = matching.map(|id| id.index + members::LAG_ENTRIES_MAX) >= metrics.last_log_index;
         let is_responsive = self.shared.rpc.lease.has_acked(self.term, node, now, self.shared.config.timeouts.lease);
-        node == self.shared.config.node || (is_caught_up && is_responsive)
+        (node == self.shared.config.node || (is_caught_up && is_responsive)) && !self.shared.has_hung_disk(node)
     }
 
     /// Leadership transfer: steps down once a pinned voter has caught up. That voter wins the election, because it has
@@ -294,7 +372,11 @@ impl QuorumDriver {
         let (node, timeouts) = (self.shared.config.node, self.shared.config.timeouts);
         let is_voter = |other: &NodeId| configs(metrics).iter().all(|voters| voters.contains(other));
         let is_successor = |(other, rank): &(NodeId, election::Rank)| {
-            *other != node && rank.pinned && is_voter(other) && self.is_ready(metrics, *other, now)
+            *other != node
+                && rank.pinned
+                && is_voter(other)
+                && self.is_ready(metrics, *other, now)
+                && !self.shared.has_slow_disk(*other)
         };
         let successor =
             self.shared.hints.lock().live.iter().find(|candidate| is_successor(candidate)).map(|(other, _)| *other);
@@ -313,13 +395,12 @@ impl QuorumDriver {
         let (node, timeouts) = (self.shared.config.node, self.shared.config.timeouts);
         let configs = configs(metrics);
         let voters: BTreeSet<NodeId> = configs.iter().flatten().copied().collect();
-        if !voters.contains(&node) {
+        if !voters.contains(&node) || self.shared.is_write_hung() {
             return;
         }
         if self.shared.is_only_voter(metrics) {
             if now >= self.campaign_at {
-                self.campaign(now, Duration::ZERO);
-                self.campaign_at = now + timeouts.lease;
+                if self.shared.store.is_unused() { self.survey(now) } else { self.campaign_alone(now) }
             }
             return self.wake_by(self.campaign_at);
         }
@@ -349,6 +430,19 @@ impl QuorumDriver {
         self.pre_vote(metrics, voters);
     }
 
+    fn campaign_alone(&mut self, now: Instant) {
+        self.campaign(now, Duration::ZERO);
+        self.campaign_at = now + self.shared.config.timeouts.lease;
+    }
+
+    fn survey(&mut self, now: Instant) {
+        self.campaign_at = now + self.shared.config.timeouts.heartbeat;
+        if !std::mem::replace(&mut self.is_surveying, true) {
+            let shared = Arc::clone(&self.shared);
+            self.tasks.spawn(async move { BackgroundOutcome::Surveyed { may_serve: shared.survey().await } });
+        }
+    }
+
     /// The election timeout: how long this node waits without hearing from a leader before it campaigns.
     fn election_delay(&self, metrics: &Metrics, voters: &BTreeSet<NodeId>) -> Duration {
         let timeouts = self.shared.config.timeouts;
@@ -356,6 +450,8 @@ impl QuorumDriver {
         let leader = metrics.current_leader.filter(|leader| *leader != self.shared.config.node);
         let is_down = leader.is_none_or(|leader| hints.down.contains(&leader));
         let margin = if is_down { Duration::from_millis(5) } else { timeouts.heartbeat };
+        // Any voter with a healthy disk goes first.
+        let margin = if self.shared.has_slow_disk(self.shared.config.node) { margin + timeouts.lease } else { margin };
         let position = election::position(self.shared.config.node, voters, &hints.live, leader);
         timeouts.follower_lease() + margin + timeouts.rank_delay * u32::try_from(position).unwrap_or(u32::MAX).min(16)
     }
@@ -403,6 +499,10 @@ impl QuorumDriver {
             }
             drop(answers);
             *shared.responsive_voters.lock() = Some(responses);
+            // A long election is no outage.
+            if responses * 2 > voters.len() && shared.rpc.service.span().is_some() {
+                shared.rpc.service.confirm();
+            }
             let can_win = configs.iter().all(|config| config.intersection(&granted).count() * 2 > config.len());
             BackgroundOutcome::PreVoted { can_win }
         });

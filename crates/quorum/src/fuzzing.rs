@@ -29,8 +29,9 @@ decoder!(messages, "nodes", {
     let (vote, before) = (Vote::new_committed(1, NODE), Some(log_id(0)));
     let append = AppendRequest { vote, prev_log_id: before, entries: entries(), leader_commit: before };
     let requests = generate_values().into_iter().chain([QuorumRequest::Append(append)]);
-    let requests =
-        requests.filter_map(|request| encode_request(ClusterId([0; 16]), None, request, &[NODE])).map(Vec::from);
+    let requests = requests
+        .filter_map(|request| encode_request(ClusterId([0; 16]), None, request, &[NODE], Default::default()))
+        .map(Vec::from);
     requests.chain(generate_encoded::<QuorumAnswer>())
 });
 

@@ -12,6 +12,7 @@ fn messages_keep_their_layouts() {
         [format!("PROTOCOL {}", wire::PROTOCOL)].into(),
         layout_of::<wire::RequestEnvelope>(),
         layout_of::<wire::QuorumAnswer>(),
+        layout_of::<crate::health::HealthReport>(),
         // The bytes of a snapshot.
         layout_of::<LedgerState>(),
     ];

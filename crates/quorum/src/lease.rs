@@ -28,6 +28,10 @@ struct LeaseState {
     quorum_reported: Option<Instant>,
     /// The number of leader requests that are being handled.
     requests_in_progress: usize,
+    /// The highest term for which openraft was asked to vote or to campaign. It may not have done so yet.
+    contested_term: u64,
+    /// The end of the lease that this node has granted without openraft.
+    promised_until: Instant,
 }
 
 impl LeaderLease {
@@ -41,6 +45,8 @@ impl LeaderLease {
             last_leader_contact: now,
             quorum_reported: None,
             requests_in_progress: 0,
+            contested_term: 0,
+            promised_until: now,
         };
         LeaderLease(Mutex::new(state))
     }
@@ -95,6 +101,28 @@ impl LeaderLease {
         self.count_acks(term, &BTreeSet::from([follower]), now, lease) == 1
     }
 
+    /// Grants the known leader of `term` another lease while openraft waits for the disk, unless an election may be
+    /// queued there. Returns whether it has.
+    pub(crate) fn promise(&self, term: u64, now: Instant, lease: Duration) -> bool {
+        let mut state = self.state();
+        let is_uncontested = state.highest_term == term && state.contested_term <= term;
+        if is_uncontested {
+            state.last_leader_contact = state.last_leader_contact.max(now);
+            state.promised_until = state.promised_until.max(now + lease);
+        }
+        is_uncontested
+    }
+
+    /// Returns whether openraft may get a request for a vote in `term`. It does not know of [promises](Self::promise).
+    pub(crate) fn admit_vote(&self, term: u64, now: Instant) -> bool {
+        let mut state = self.state();
+        let is_free = now >= state.promised_until;
+        if is_free {
+            state.contested_term = state.contested_term.max(term);
+        }
+        is_free
+    }
+
     /// Marks a leader's request as in progress. This node does not campaign until the guard is dropped.
     pub(crate) fn begin_leader_request(&self) -> LeaderRequestGuard<'_> {
         self.state().requests_in_progress += 1;
@@ -130,9 +158,12 @@ impl LeaderLease {
         lease: Duration,
         campaign: impl FnOnce() -> T,
     ) -> Option<T> {
-        let state = self.state();
+        let mut state = self.state();
         let is_leader_silent =
             state.requests_in_progress == 0 && now.saturating_duration_since(state.last_leader_contact) >= lease;
+        if is_leader_silent {
+            state.contested_term = state.contested_term.max(state.highest_term.saturating_add(1));
+        }
         is_leader_silent.then(campaign)
     }
 
@@ -217,6 +248,16 @@ mod tests {
             !lease.is_held(8, node(1), &configs, start, LEASE)
                 && !lease.is_held(8, node(1), &[set(&[1])], start, LEASE)
         );
+    }
+
+    #[test]
+    fn a_promise_and_a_vote_exclude_each_other() {
+        let start = Instant::now();
+        let lease = LeaderLease::new(start);
+        lease.observe_term(7);
+        assert!(!lease.promise(6, start, LEASE) && lease.promise(7, start, LEASE));
+        assert!(!lease.admit_vote(8, start + LEASE / 2) && lease.admit_vote(8, start + LEASE));
+        assert!(!lease.promise(7, start + LEASE, LEASE));
     }
 
     #[tokio::test(start_paused = true)]

@@ -22,6 +22,7 @@
 //! - `table`: the key-value table in which entities store their state.
 //! - `wire`, `network`: the RPC messages, their validation, and the RPC client. `members`: the choice of voters and
 //!   learners. `handover`: the vote of a node that leaves.
+//! - `health`: slow and hung disks, and the resignation of a leader that has one.
 //! - `compaction`: snapshots, and the length of the log. `conflict`: nodes of two clusters that meet. `recovery`: a new
 //!   cluster from the state of an old one.
 
@@ -35,6 +36,7 @@ mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
 mod handover;
+mod health;
 #[cfg(test)]
 mod layout_tests;
 mod lease;
@@ -57,8 +59,8 @@ pub use disk::{DirectoryDisk, Disk, MemoryDisk, lock_directory};
 pub use error::{ProposeError, QuorumError, TransportError};
 pub use network::Transport;
 pub use node::Quorum;
-pub use recovery::found_anew;
+pub use recovery::{BackupOrigin, found_anew};
 pub use starling_core::election::{Rank, Reach};
-pub use table::{METADATA_PREFIX, Row, TableError, TableStorage, TableWrite};
+pub use table::{METADATA_PREFIX, Row, TableError, TableStorage, TableWrite, row_checksum, verify_row};
 pub use view::View;
 pub use wire::REQUEST_BYTES_MAX;

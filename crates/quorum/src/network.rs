@@ -18,7 +18,9 @@ use parking_lot::Mutex;
 use starling_core::ids::NodeId;
 use tokio::time::{Instant, timeout};
 
+use crate::conflict::ServiceRecord;
 use crate::error::TransportError;
+use crate::health::Health;
 use crate::lease::LeaderLease;
 use crate::members::MEMBERS_MAX;
 use crate::raft::{
@@ -43,6 +45,8 @@ pub(crate) struct QuorumRpc {
     pub(crate) table: Option<Arc<Table>>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) lease: LeaderLease,
+    pub(crate) health: Health,
+    pub(crate) service: ServiceRecord,
     /// The timeout of a small request.
     pub(crate) request_timeout: Duration,
     /// The pause before an unreachable node is tried again.
@@ -92,13 +96,19 @@ impl QuorumRpc {
         let hard_state = self.store.hard_state();
         let cluster =
             hard_state.cluster.ok_or_else(|| CallError::Failed("this node belongs to no cluster yet".to_owned()))?;
-        let request = wire::encode_request(cluster, hard_state.log_format(), message, &self.lagging.lock());
+        let health = self.health_report();
+        let request = wire::encode_request(cluster, hard_state.log_format(), message, &self.lagging.lock(), health);
         let request = request.ok_or(CallError::TooLarge)?;
         let time_limit = self.request_timeout + Duration::from_secs(request.len() as u64 / BYTES_PER_SECOND_MIN);
         let answer = timeout(time_limit, self.transport.call(to, request)).await;
         let answer = answer.map_err(|_| CallError::TimedOut(time_limit))?;
         let answer = answer.map_err(|error| CallError::Failed(error.to_string()))?;
-        wire::decode_answer(&answer).ok_or_else(|| CallError::Failed("the answer cannot be read".to_owned()))
+        let (answer, report) =
+            wire::decode_answer(&answer).ok_or_else(|| CallError::Failed("the answer cannot be read".to_owned()))?;
+        if let Some(report) = report {
+            self.record_report(to, report);
+        }
+        Ok(answer)
     }
 
     /// Notes a node of another cluster.

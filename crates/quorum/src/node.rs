@@ -15,13 +15,15 @@ use starling_core::ledger::ENTRY_BYTES_MAX;
 use starling_core::protocol::{LedgerEntry, LedgerState};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::answer::IncomingSnapshot;
 use crate::config::QuorumConfig;
+use crate::conflict::ServiceRecord;
 use crate::disk::{Disk, MemoryDisk, lock_directory};
 use crate::driver::{self, DriverEnd};
 use crate::error::{ProposeError, QuorumError};
+use crate::health::Health;
 use crate::lease::LeaderLease;
 use crate::log::Log;
 use crate::machine::{AppliedLedger, LedgerStateMachine};
@@ -158,7 +160,7 @@ impl Quorum {
     async fn is_voting(&self, node: NodeId) -> bool {
         let shared = self.shared();
         if node == shared.config.node {
-            return shared.problem().is_none();
+            return shared.problem().is_none() && !shared.is_write_hung();
         }
         for _ in 0..PROBE_ATTEMPTS {
             // The probe has no effect on the receiver.
@@ -246,6 +248,22 @@ impl Quorum {
         self.shared().set_candidates(live);
     }
 
+    /// Reports that the [candidates](Quorum::candidates) include all nodes that the
+    /// [search](QuorumConfig::searches_for_peers) has found.
+    pub fn end_search(&self) {
+        self.shared().hints.lock().is_searching = false;
+    }
+
+    /// Returns whether this node's cluster was restored or recovered, and has not served since.
+    pub fn is_unused(&self) -> bool {
+        self.shared().store.is_unused()
+    }
+
+    /// What this cluster shares with all that are restored or recovered from it. `None` on a new node.
+    pub fn lineage(&self) -> Option<[u8; 4]> {
+        self.shared().store.hard_state().cluster.map(ClusterId::lineage)
+    }
+
     /// Reports that the mesh has lost another node. If that was the leader, its followers start an election as
     /// soon as its lease is over. The node counts as live again once it is among the [candidates](Quorum::candidates).
     pub fn on_member_down(&self, node: NodeId) {
@@ -253,18 +271,31 @@ impl Quorum {
     }
 
     /// Stops the node. When this returns, all its tasks have finished and its directory is unlocked. Other handles see
-    /// a stopped node.
+    /// a stopped node. If the disk hangs, this returns earlier, and the directory stays locked until the write returns.
     pub async fn shutdown(self) {
         self.driver.0.abort();
-        self.shared().store.cancel_disk_waits();
-        if let Err(error) = self.shared().raft.shutdown().await {
-            tracing::warn!(%error, "openraft did not stop cleanly");
+        let shared = self.shared();
+        shared.store.cancel_disk_waits();
+        let close = async {
+            if let Err(error) = shared.raft.shutdown().await {
+                tracing::warn!(%error, "openraft did not stop cleanly");
+            }
+            if let Some(table) = &shared.rpc.table {
+                table.close().await;
+            }
+            while shared.store.is_writing() {
+                sleep(Duration::from_millis(1)).await;
+            }
+            drop(shared.store.close());
+        };
+        tokio::select! {
+            () = close => {}
+            () = shared.store.hangs_for(shared.config.timeouts.stalled_commit()) => {
+                tracing::warn!(path = shared.store.path(), "this node stops during a write, since its disk hangs");
+                shared.store.mark_failed("it was stopped".to_owned());
+            }
         }
-        if let Some(table) = self.shared().rpc.table.clone() {
-            table.close().await;
-        }
-        drop(self.shared().store.close());
-        self.shared().update_view();
+        shared.update_view();
     }
 }
 
@@ -324,6 +355,8 @@ async fn open_raft(
         table: table.clone(),
         transport,
         lease: LeaderLease::new(Instant::now()),
+        health: Health::default(),
+        service: ServiceRecord::new(timeouts.outage()),
         request_timeout: timeouts.heartbeat * 2,
         retry_interval: timeouts.heartbeat,
         problems: Mutex::default(),
@@ -347,7 +380,7 @@ async fn open_raft(
         store,
         applied,
         view,
-        hints: Mutex::new(MeshHints::default()),
+        hints: Mutex::new(MeshHints { is_searching: config.searches_for_peers, ..MeshHints::default() }),
         wake: tokio::sync::Notify::new(),
         transfer_deadline: Mutex::new(None),
         responsive_voters: Mutex::new(None),
@@ -356,6 +389,8 @@ async fn open_raft(
         incoming_snapshot: tokio::sync::Mutex::new(IncomingSnapshot::default()),
         leaving: Mutex::default(),
         resolution: Mutex::default(),
+        rival: Mutex::default(),
+        started_at: Instant::now(),
         config,
     });
     shared.update_view();
@@ -376,13 +411,18 @@ async fn drive(current: Current) {
     }
 }
 
-/// Stops openraft, and starts it again without a log, unless an entry with data has come meanwhile.
+/// Stops openraft, and starts it again without a log, unless an entry with data has come meanwhile. An unused
+/// cluster has only the data of its backup.
 async fn abandon_cluster(shared: &QuorumShared) -> Result<Arc<QuorumShared>, QuorumError> {
     shared.raft.shutdown().await.map_err(|error| QuorumError::Stopped(error.to_string()))?;
     let mut disk = shared.store.close();
-    if !shared.store.has_data() {
-        let erased = files::erase(shared.store.hard_state(), &mut *disk);
-        erased.map_err(|source| QuorumError::Io { place: shared.store.path().to_owned(), source })?;
+    let io_error = |source| QuorumError::Io { place: shared.store.path().to_owned(), source };
+    let is_unused = shared.store.is_unused();
+    if is_unused && let Some(table) = &shared.rpc.table {
+        table.run(Table::clear).await.map_err(io_error)?;
+    }
+    if is_unused || !shared.store.has_data() {
+        files::erase(shared.store.hard_state(), &mut *disk).map_err(io_error)?;
     }
     let transport = Arc::clone(&shared.rpc.transport);
     open_raft(shared.config.clone(), transport, disk, shared.view.clone(), shared.applied.count.clone()).await

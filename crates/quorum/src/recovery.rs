@@ -12,11 +12,23 @@ use crate::disk::Disk;
 use crate::error::QuorumError;
 use crate::machine::AppliedLedger;
 use crate::raft::{LogId, SnapshotMeta, StoredMembership};
-use crate::store::{QuorumStore, files};
+use crate::store::{ClusterId, QuorumStore, files};
 use crate::table::{Table, TableStorage};
 
+/// The backup from which a cluster is restored.
+pub struct BackupOrigin {
+    /// The ledger in the backup.
+    pub ledger: LedgerState,
+    /// The [lineage](crate::Quorum::lineage) of the original. Backups of protocol 12 have none.
+    pub lineage: Option<[u8; 4]>,
+    /// Tells this backup from others.
+    pub checksum: u32,
+    /// True if the original must stop even if it still serves.
+    pub replaces_original: bool,
+}
+
 /// Makes `node` the only voter of a new cluster, which has the rows of `storage` and all entries of the node's log. The
-/// ledger is `ledger` if that is given. The call blocks, and can be repeated after a crash.
+/// ledger is that of `backup`, if there is one. The call blocks, and can be repeated after a crash.
 ///
 /// Entries that were never committed count too, and those that only other voters had are lost. The new cluster's terms
 /// are later than the old one's, whose other nodes cannot join it with their files.
@@ -27,7 +39,7 @@ pub fn found_anew(
     node: NodeId,
     disk: Box<dyn Disk>,
     storage: Arc<dyn TableStorage>,
-    ledger: Option<LedgerState>,
+    backup: Option<BackupOrigin>,
     unix_seconds: u64,
 ) -> Result<(), QuorumError> {
     let (store, snapshot) = QuorumStore::open(node, disk)?;
@@ -42,10 +54,13 @@ pub fn found_anew(
         applied.apply(entry, Some(&table));
     }
     stored_index.into_iter().for_each(|index| table.trim_memtable(index));
-    let mut ledger = ledger.unwrap_or_else(|| LedgerState::clone(&applied.ledger()));
-    if ledger.terms_after == Term::default() {
+    let (cluster, mut ledger) = match backup {
+        Some(backup) => (Some(ClusterId::restored(&backup)), backup.ledger),
+        None => (store.hard_state().cluster.map(ClusterId::recovered), LedgerState::clone(&applied.ledger())),
+    };
+    let Some(cluster) = cluster.filter(|_| ledger.terms_after != Term::default()) else {
         return Err(QuorumError::Config("the data directory has no state of a cluster"));
-    }
+    };
 
     let hard_state = store.hard_state();
     let last = store.last().max(snapshot_end);
@@ -62,7 +77,7 @@ pub fn found_anew(
     };
 
     let mut disk = store.close();
-    files::leave_cluster(hard_state, &ledger, last, &mut *disk).map_err(io_error)?;
+    files::leave_cluster(hard_state, cluster, &ledger, last, &mut *disk).map_err(io_error)?;
     if ledger.has_table() {
         table.flush_blocking(last.index).map_err(io_error)?;
     }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::answer::IncomingSnapshot;
 use crate::config::QuorumConfig;
-use crate::conflict::Resolution;
+use crate::conflict::{Resolution, Rival};
 use crate::error::ProposeError;
 use crate::handover::Departure;
 use crate::machine::AppliedLedger;
@@ -34,7 +34,7 @@ pub(crate) struct QuorumShared {
     pub(crate) hints: Mutex<MeshHints>,
     /// Wakes the driver when there is something for it to do.
     pub(crate) wake: Notify,
-    /// The time until which this leader waits for a pinned voter to be elected. `None` unless it is handing over.
+    /// The time until which this leader waits for another voter to be elected. `None` unless it is handing over.
     pub(crate) transfer_deadline: Mutex<Option<Instant>>,
     /// The number of voters, including this node, that responded in its last pre-vote round.
     pub(crate) responsive_voters: Mutex<Option<usize>>,
@@ -47,6 +47,9 @@ pub(crate) struct QuorumShared {
     pub(crate) leaving: Mutex<BTreeMap<NodeId, Departure>>,
     /// What the driver must do about another cluster.
     pub(crate) resolution: Mutex<Option<Resolution>>,
+    /// The restored cluster that this node has met while it had no quorum.
+    pub(crate) rival: Mutex<Option<Rival>>,
+    pub(crate) started_at: Instant,
 }
 
 /// The nodes that the mesh has reported.
@@ -56,6 +59,8 @@ pub(crate) struct MeshHints {
     pub(crate) live: Vec<(NodeId, Rank)>,
     /// The nodes that are gone.
     pub(crate) down: BTreeSet<NodeId>,
+    /// True until the mesh has tried all addresses that it was given.
+    pub(crate) is_searching: bool,
 }
 
 impl QuorumShared {
@@ -193,10 +198,14 @@ impl QuorumShared {
         let has_quorum = local_problem.is_none() && if is_elected { self.has_lease(&metrics, now) } else { follows };
         let leader = if follows { metrics.current_leader } else { leads.map(|_| self.config.node) };
         let has_lost_quorum = !has_quorum && voters.contains(&self.config.node);
+        let is_cluster_stalled = leader.is_some() && self.rpc.health.is_stalled();
         let problem = local_problem.or_else(|| {
             let no_quorum =
                 has_lost_quorum.then(|| self.describe_lost_quorum(&metrics, &voters, is_elected, is_following, now));
-            let problems: Vec<String> = no_quorum.into_iter().chain(self.rpc.recent_problems(now)).collect();
+            let mut problems = self.describe_hung_disks();
+            problems.extend(is_cluster_stalled.then(|| "the leader cannot commit".to_owned()));
+            problems.extend(no_quorum);
+            problems.extend(self.rpc.recent_problems(now));
             (!problems.is_empty()).then(|| problems.join("; "))
         });
         let committed = self.applied.membership();
@@ -210,6 +219,9 @@ impl QuorumShared {
             leader,
             is_leader: leads.is_some(),
             has_quorum,
+            is_stalled: is_cluster_stalled
+                || self.store.latency.current().pending >= self.config.timeouts.stalled_commit(),
+            is_dispensable: self.is_dispensable(now),
             is_bound: (has_table && self.store.has_data()) || (has_quorum && voters.len() > 1),
             settled_voters: if is_changing { former_voters.into_iter().collect() } else { voters.clone() },
             voters,

@@ -14,13 +14,17 @@ pub struct View {
     pub is_leader: bool,
     /// True if entries can be committed, as far as this node knows.
     pub has_quorum: bool,
+    /// True if the leader has waited too long for a commit, or would have to, or if this node's own disk hangs.
+    pub is_stalled: bool,
+    /// True if this node's disk hangs, and another node leads and commits without it.
+    pub is_dispensable: bool,
     /// The voters, in order of their ids. During a change of voters both the old and the new ones.
     pub voters: Vec<NodeId>,
     /// The voters that an operator can rely on: during a change, the former ones.
     pub settled_voters: Vec<NodeId>,
     /// The nodes that hold the log without a vote.
     pub learners: Vec<NodeId>,
-    /// The members that lack entries or do not answer, according to the leader.
+    /// The members that lack entries, cannot write or do not answer, according to the leader.
     pub lagging: Vec<NodeId>,
     /// The term with which the cluster was founded; 0 if this node does not know it yet.
     pub founded: Term,
@@ -29,7 +33,7 @@ pub struct View {
     /// True if this node must not follow another cluster: it stores data in the table, or is in a working quorum of
     /// several voters.
     pub is_bound: bool,
-    /// True if the node has stopped serving, because an older cluster exists. `problem` has the reason.
+    /// True if the node has stopped serving, because another cluster outranks its own. `problem` has the reason.
     pub is_halted: bool,
     /// A problem that an operator should know of.
     pub problem: Option<String>,

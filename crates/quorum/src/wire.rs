@@ -6,8 +6,9 @@ use starling_core::ids::NodeId;
 use starling_core::protocol::V11;
 use starling_core::wire::PROTOCOL_VERSION;
 
-use crate::conflict::ClusterSummary;
+use crate::conflict::{ClusterSummary, Standing};
 use crate::handover::HandoverState;
+use crate::health::HealthReport;
 use crate::members::MEMBERS_MAX;
 use crate::raft::{
     AppendRequest, AppendResponse, LogId, SnapshotRequest, SnapshotResponse, Vote, VoteRequest, VoteResponse,
@@ -35,6 +36,9 @@ pub(crate) struct RequestEnvelope {
     /// In a heartbeat, the members that lag. The list follows the envelope, where protocol 11 ignores it.
     #[serde(skip)]
     pub(crate) lagging: Vec<NodeId>,
+    /// In a heartbeat, the leader's health. It follows that list, where protocol 12 ignores it.
+    #[serde(skip)]
+    pub(crate) health: Option<HealthReport>,
 }
 
 impl RequestEnvelope {
@@ -68,6 +72,10 @@ pub(crate) enum QuorumRequest {
     Summary(ClusterSummary),
     /// Tells the leader that the sender is about to stop. Since protocol 12.
     Leave { is_pinned: bool },
+    /// As `Summary`, with the cluster's descent. Since protocol 13.
+    Standing(Standing),
+    /// Asks for the value of a row at this log index or a later one. Since protocol 13.
+    ReadRow { key: Bytes, index: u64 },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -84,6 +92,9 @@ pub(crate) enum QuorumAnswer {
     TablePage(TransferProgress),
     Summary(ClusterSummary),
     Leave(HandoverState),
+    Standing(Standing),
+    /// The verified value of a row, or `None` if there is no such row.
+    Row(Option<Bytes>),
 }
 
 /// The reason why a request was refused.
@@ -107,10 +118,17 @@ pub(crate) fn encode_request(
     log_format: Option<u32>,
     request: QuorumRequest,
     lagging: &[NodeId],
+    health: HealthReport,
 ) -> Option<Bytes> {
     let is_heartbeat = matches!(request, QuorumRequest::Heartbeat { .. });
-    let envelope = RequestEnvelope { protocol: log_format.unwrap_or(PROTOCOL), cluster, request, lagging: Vec::new() };
-    if is_heartbeat && !lagging.is_empty() { encode(&(envelope, lagging)) } else { encode(&envelope) }
+    let envelope = RequestEnvelope {
+        protocol: log_format.unwrap_or(PROTOCOL),
+        cluster,
+        request,
+        lagging: Vec::new(),
+        health: None,
+    };
+    if is_heartbeat { encode(&(envelope, lagging, health)) } else { encode(&envelope) }
 }
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Option<Bytes> {
@@ -118,9 +136,13 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Option<Bytes> {
     (bytes.len() <= REQUEST_BYTES_MAX).then(|| Bytes::from(bytes))
 }
 
-/// Decodes an answer. `None` if it is too large or malformed.
-pub(crate) fn decode_answer(bytes: &[u8]) -> Option<QuorumAnswer> {
-    (bytes.len() <= REQUEST_BYTES_MAX).then(|| postcard::from_bytes(bytes).ok())?
+/// Decodes an answer, and the report that follows it since protocol 13. `None` if it is too large or malformed.
+pub(crate) fn decode_answer(bytes: &[u8]) -> Option<(QuorumAnswer, Option<HealthReport>)> {
+    if bytes.len() > REQUEST_BYTES_MAX {
+        return None;
+    }
+    let (answer, rest) = postcard::take_from_bytes(bytes).ok()?;
+    Some((answer, postcard::from_bytes(rest).ok()))
 }
 
 /// Decodes and checks a request of the node `from`. `None` if it is malformed, or if no correct node would send it.
@@ -129,8 +151,12 @@ pub(crate) fn decode_request(from: NodeId, bytes: &[u8]) -> Option<RequestEnvelo
         return None;
     }
     let (mut envelope, rest): (RequestEnvelope, _) = postcard::take_from_bytes(bytes).ok()?;
-    envelope.lagging =
-        postcard::from_bytes(rest).ok().filter(|nodes: &Vec<_>| nodes.len() <= MEMBERS_MAX).unwrap_or_default();
+    if let Ok((lagging, rest)) = postcard::take_from_bytes::<Vec<NodeId>>(rest)
+        && lagging.len() <= MEMBERS_MAX
+    {
+        envelope.lagging = lagging;
+        envelope.health = postcard::from_bytes(rest).ok();
+    }
     let is_valid = matches!(envelope.protocol & !TABLE_FLAG, PROTOCOL | V11..=PROTOCOL_VERSION)
         && match &envelope.request {
             QuorumRequest::Append(append) => is_leader_vote(&append.vote, from) && is_consecutive(append),
@@ -144,6 +170,8 @@ pub(crate) fn decode_request(from: NodeId, bytes: &[u8]) -> Option<RequestEnvelo
             QuorumRequest::PreVote(_)
             | QuorumRequest::HasTableStorage
             | QuorumRequest::Summary(_)
+            | QuorumRequest::Standing(_)
+            | QuorumRequest::ReadRow { .. }
             | QuorumRequest::Leave { .. } => true,
         };
     is_valid.then_some(envelope)

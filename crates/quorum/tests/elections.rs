@@ -203,6 +203,18 @@ async fn a_voter_is_replaced_only_after_a_long_absence() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_leader_that_has_just_lost_its_quorum_invites_no_new_node() {
+    let net = Net::default();
+    net.cluster(3).await;
+    net.kill(2);
+    net.kill(3);
+    let new = net.start(4, Box::new(MemoryDisk::new())).await.unwrap();
+    net.announce_candidates();
+    sleep(Duration::from_secs(5)).await;
+    assert!(new.is_new());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pinned_voter_gets_the_lead_and_keeps_it() {
     let net = Net::default();
     net.cluster(3).await;

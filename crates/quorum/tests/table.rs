@@ -2,62 +2,14 @@
 
 mod common;
 
-use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use common::storage::MemoryStorage;
 use common::{Net, config, id, jobs_entry};
-use parking_lot::Mutex;
 use starling_core::ids::Term;
-use starling_quorum::{MemoryDisk, QuorumConfig, Row, TableError, TableStorage, TableWrite};
+use starling_quorum::{MemoryDisk, QuorumConfig, TableError, TableStorage};
 use tokio::time::sleep;
-
-/// The storage of a node that never needs the leader's table: the index, and the rows.
-#[derive(Debug, Default)]
-struct MemoryStorage(Mutex<(Option<u64>, BTreeMap<Bytes, Bytes>)>);
-
-impl TableStorage for MemoryStorage {
-    fn index(&self) -> io::Result<Option<u64>> {
-        Ok(self.0.lock().0)
-    }
-
-    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        Ok(self.0.lock().1.get(key).cloned())
-    }
-
-    fn scan(&self, after: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {
-        self.0.lock().1.iter().filter(|(key, _)| key[..] > *after).all(|(key, value)| visit(key, value));
-        Ok(())
-    }
-
-    fn write(&self, index: u64, writes: &[TableWrite]) -> io::Result<()> {
-        let (stored_index, rows) = &mut *self.0.lock();
-        *stored_index = Some(index);
-        for (key, value) in writes.iter().cloned() {
-            rows.remove(&key);
-            rows.extend(value.map(|value| (key, value)));
-        }
-        Ok(())
-    }
-
-    fn stage(&self, _: bool, _: &[Row]) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn promote(&self, _: u64) -> io::Result<()> {
-        unreachable!("the whole table was copied")
-    }
-
-    fn display_path(&self) -> String {
-        "memory".to_owned()
-    }
-
-    fn is_fast(&self) -> bool {
-        true
-    }
-}
 
 #[tokio::test(start_paused = true)]
 async fn a_short_absence_costs_only_what_was_written_meanwhile() {
@@ -122,4 +74,34 @@ async fn nodes_without_a_storage_never_vote_and_writes_of_another_term_have_no_e
     leader.shutdown().await;
     let error = net.start(1, Box::new(disk)).await.err().unwrap();
     assert!(error.to_string().contains("build this program with the feature `entities`"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_row_is_fetched_from_another_member_or_not_served() {
+    let net = Net::default();
+    let storages = [(); 3].map(|()| Arc::new(MemoryStorage::default()));
+    for (number, storage) in (1..).zip(storages.clone()) {
+        net.start_with(QuorumConfig { table: Some(storage), ..config(number) }, Box::new(MemoryDisk::new()))
+            .await
+            .unwrap();
+    }
+    let leader = net.node(1);
+    leader.bootstrap().await.unwrap();
+    net.announce_candidates();
+    net.wait_for_view(1, |view| view.settled_voters.len() == 3).await;
+    let term = leader.has_leader_lease().unwrap();
+    leader.create_table(term).await.unwrap();
+    leader.write_table(term, ["a", "b", "c"].map(|key| (key.into(), Some("1000".into()))).into()).await.unwrap();
+    sleep(Duration::from_secs(20)).await;
+    for (key, copies) in [("a", 1), ("b", 2), ("c", 3)] {
+        storages[..copies].iter().for_each(|storage| storage.damage(key));
+    }
+
+    assert_eq!(leader.read_table(vec!["a".into(), "c".into()], 100).await.unwrap(), [Some("1000".into())]);
+    assert_eq!(leader.scan_table("a".into(), "c".into(), 100).await.unwrap().0, [("b".into(), "1000".into())]);
+    assert_eq!(storages[0].get(b"b").unwrap().unwrap(), "1000");
+    assert!(matches!(leader.read_table(vec!["c".into()], 100).await, Err(TableError::Damaged(_))));
+    assert!(matches!(leader.scan_table("".into(), "z".into(), 100).await, Err(TableError::Damaged(_))));
+    leader.write_table(term, vec![("c".into(), None)]).await.unwrap();
+    assert_eq!(leader.scan_table("".into(), "z".into(), 100).await.unwrap().0.len(), 2);
 }

@@ -1,15 +1,15 @@
 //! Entities while operators replace voters, lose disks, and back up, restore and recover clusters.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::TryStreamExt;
 use starling::entities::{AdminError, recover, restore};
 use starling::mesh::parse_addr;
-use starling::{DataDir, Node, NodeConfig, NodeRole};
+use starling::{DataDir, MeshOptions, Node, NodeConfig, NodeRole};
 use starling_testing::reserve_port;
 
-use crate::common::{eventually, node};
+use crate::common::{eventually, node, try_node};
 use crate::program::{Account, Command};
 
 async fn push(node: &Node, number: u64) -> Vec<u64> {
@@ -98,4 +98,78 @@ async fn a_backup_or_one_directory_founds_a_cluster() {
     let joined = node(NodeRole::Auto, Some(&path("joined")), Some(&restored)).await;
     assert_eq!(push(&joined, 4).await, [1, 4]);
     assert_eq!(joined.entities().admin().keys("account").try_collect::<Vec<_>>().await.unwrap(), ["ada"]);
+}
+
+/// Starts a node on each of the first directories, with one list of addresses for all.
+async fn start_together(ports: &[u16], directories: &[PathBuf]) -> Vec<Node> {
+    let join = Vec::from_iter(ports.iter().map(|port| parse_addr(&format!("127.0.0.1:{port}")).unwrap()));
+    let starts = join.iter().zip(directories).map(|(addr, directory)| {
+        let config = NodeConfig {
+            listen: vec![addr.clone()],
+            join: join.clone(),
+            data_dir: Some(DataDir::At(directory.clone())),
+            nthreads: 1,
+            ..NodeConfig::new(NodeRole::Auto)
+        };
+        Box::pin(Node::start_with(config, MeshOptions::default().bootstrap_together()))
+    });
+    futures::future::try_join_all(starts).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_backup_on_every_node_gives_one_cluster() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    let original = first_node(0, &path("original")).await;
+    push(&original, 1).await;
+    original.entities().admin().backup(path("backup")).await.unwrap();
+    original.shutdown().await;
+
+    let directories = ["a", "b", "c"].map(path);
+    directories.iter().for_each(|directory| restore(path("backup"), directory).unwrap());
+    let mut nodes = start_together(&[(); 3].map(|()| reserve_port()), &directories).await;
+    for (number, node) in (2..).zip(&nodes) {
+        assert_eq!(push(node, number).await, Vec::from_iter(1..=number));
+    }
+    eventually(async || nodes.iter().all(|node| node.check_ready().is_ok() && node.check_safe_to_stop().is_ok())).await;
+    nodes.retain(|node| node.status().leader != Some(node.id()));
+    assert_eq!(push(&nodes[0], 5).await, [1, 2, 3, 4, 5]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_quorum_no_front_end_is_ready_and_empty_nodes_start() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    let ports = [(); 3].map(|()| reserve_port());
+    let mut nodes = vec![first_node(ports[2], &path("survivor")).await];
+    nodes.extend(start_together(&ports, &["a", "b"].map(path)).await);
+    let front = node(NodeRole::Service, None, Some(&nodes[0])).await;
+    push(&front, 1).await;
+    eventually(async || nodes.iter().chain([&front]).all(|node| node.check_ready().is_ok())).await;
+
+    nodes.truncate(1);
+    eventually(async || ports[..2].iter().all(|port| std::net::TcpStream::connect(("127.0.0.1", *port)).is_err()))
+        .await;
+    nodes.extend(start_together(&ports, &["new-a", "new-b"].map(path)).await);
+    eventually(async || nodes.iter().chain([&front]).all(|node| node.check_ready().is_err())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copied_directory_is_refused_and_the_original_goes_on() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    let expect_refusal = async |source: &str, original: &Node, join: &Node| {
+        let copy = path(&format!("copy-of-{source}"));
+        let copied = || std::process::Command::new("cp").arg("-R").arg(path(source).join(".")).arg(&copy).status();
+        // A temporary file may vanish meanwhile.
+        eventually(async || copied().unwrap().success()).await;
+        let error = try_node(NodeRole::Auto, Some(&copy), Some(join)).await.err().unwrap().to_string();
+        let address = original.listen_addrs()[0].to_string();
+        assert!(error.contains("runs twice") && error.contains(&address), "{error}");
+    };
+    let mut nodes = vec![first_node(0, &path("0")).await];
+    expect_refusal("0", &nodes[0], &nodes[0]).await;
+    nodes.push(node(NodeRole::Auto, Some(&path("1")), Some(&nodes[0])).await);
+    expect_refusal("1", &nodes[1], &nodes[0]).await;
+    assert_eq!(push(&nodes[1], 1).await, [1]);
 }

@@ -25,7 +25,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 pub(super) use self::recovery::storage_in;
-pub use self::recovery::{recover, restore};
+pub use self::recovery::{recover, restore, restore_replacing};
 use super::Node;
 use crate::node_config::{MeshOptions, NodeRole};
 

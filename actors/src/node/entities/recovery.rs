@@ -24,13 +24,27 @@ pub(in crate::node) fn storage_in(quorum_directory: &Path) -> Arc<dyn TableStora
 }
 
 /// Makes a new data directory that of the only voter of a new cluster, which has the content of a
-/// [backup](starling_entities::EntityAdmin::backup). Start a node on it, and let others join with empty directories. The
-/// call blocks.
+/// [backup](starling_entities::EntityAdmin::backup). Start a node on it, and let others join with empty directories, or
+/// with ones that are restored from the same backup. The call blocks.
+///
+/// If the new cluster meets the original, one of them stops serving: the new one if the original has served ever since
+/// the restore, and otherwise the original.
 ///
 /// # Errors
 /// If the backup is not whole, or the directory has a cluster's state or is in use. It then gets no state.
 pub fn restore(backup: impl AsRef<Path>, data_dir: impl AsRef<Path>) -> Result<(), AdminError> {
-    let (backup, data_dir) = (backup.as_ref(), data_dir.as_ref());
+    restore_into(backup.as_ref(), data_dir.as_ref(), false)
+}
+
+/// As [`restore`], but the original stops serving when it meets the new cluster, even if it is healthy.
+///
+/// # Errors
+/// As [`restore`], and if the backup is from a release that did not record its cluster.
+pub fn restore_replacing(backup: impl AsRef<Path>, data_dir: impl AsRef<Path>) -> Result<(), AdminError> {
+    restore_into(backup.as_ref(), data_dir.as_ref(), true)
+}
+
+fn restore_into(backup: &Path, data_dir: &Path, replaces_original: bool) -> Result<(), AdminError> {
     let file = File::open(backup).map_err(file_error(backup))?;
     let (_claimed, node) = claim(data_dir)?;
     let (partial, quorum) = (data_dir.join(PARTIAL_DIRECTORY), data_dir.join(QUORUM_DIRECTORY));
@@ -46,6 +60,7 @@ pub fn restore(backup: impl AsRef<Path>, data_dir: impl AsRef<Path>) -> Result<(
         lock(&partial)?,
         storage_in(&partial),
         unix_time::now().as_secs(),
+        replaces_original,
     );
     restored.inspect_err(|_| drop(fs::remove_dir_all(&partial)))?;
     fs::rename(&partial, &quorum).and_then(|()| File::open(data_dir)?.sync_all()).map_err(file_error(&quorum))?;

@@ -5,9 +5,10 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use starling_core::ids::NodeId;
 use starling_core::protocol::LedgerState;
-use starling_quorum::{Disk, TableStorage, found_anew};
+use starling_quorum::{BackupOrigin, Disk, TableStorage, TableWrite, found_anew};
 
 use super::wire::{AdminRequest, AdminResponse, BackupPart};
 use super::{AdminError, EntityAdmin, receive};
@@ -16,6 +17,14 @@ use crate::mail::encode_row;
 
 /// It ends with the version of the format.
 const MAGIC: &[u8] = b"Starling backup 1\n";
+
+/// The key of a row that only backups have. As a row, it leaves them readable for protocol 12.
+const LINEAGE_KEY: &[u8] = b"\0lineage";
+
+/// The last row of a backup, which says what cluster it is from.
+pub(crate) fn lineage_row(lineage: [u8; 4]) -> TableWrite {
+    (Bytes::from_static(LINEAGE_KEY), Some(Bytes::copy_from_slice(&lineage)))
+}
 
 /// The content of a backup's file, as it arrives.
 pub struct BackupStream {
@@ -85,6 +94,7 @@ pub fn restore(
     disk: Box<dyn Disk>,
     storage: Arc<dyn TableStorage>,
     unix_seconds: u64,
+    replaces_original: bool,
 ) -> Result<(), AdminError> {
     let damaged = |what| AdminError::BadBackup { path: path.to_owned(), what };
     let mut read = |length: usize| {
@@ -98,6 +108,7 @@ pub fn restore(
         return Err(damaged("it is another kind of file, or a later release wrote it"));
     }
     let (mut checksum, mut ledger) = (crc32fast::Hasher::new(), Vec::new());
+    let mut lineage = None;
     loop {
         let header = read(8)?;
         let [length, expected] = [0, 4].map(|at| u32::from_le_bytes([0, 1, 2, 3].map(|byte| header[at + byte])));
@@ -105,8 +116,13 @@ pub fn restore(
         checksum.update(&part);
         let part = postcard::from_bytes(&part).ok().filter(|_| checksum.clone().finalize() == expected);
         match part.ok_or_else(|| damaged("a checksum is wrong"))? {
-            BackupPart::Rows(rows) if rows.is_empty() => {}
-            BackupPart::Rows(rows) => {
+            BackupPart::Rows(mut rows) => {
+                for (_, value) in rows.extract_if(.., |(key, _)| *key == LINEAGE_KEY) {
+                    lineage = value.and_then(|value| value[..].try_into().ok());
+                }
+                if rows.is_empty() {
+                    continue;
+                }
                 let written = storage.write(0, &rows);
                 written.map_err(|source| AdminError::File { path: storage.display_path().into(), source })?;
             }
@@ -115,5 +131,14 @@ pub fn restore(
         }
     }
     let ledger: LedgerState = postcard::from_bytes(&ledger).map_err(|_| damaged("a later release wrote it"))?;
-    found_anew(node, disk, storage, Some(ledger), unix_seconds).map_err(|error| AdminError::DataDir(error.into()))
+    if replaces_original && lineage.is_none() {
+        let problem = format!(
+            "{} is from an earlier release, and does not name the cluster to replace: stop that cluster, and restore \
+             the backup without replacing",
+            path.display()
+        );
+        return Err(AdminError::DataDir(problem.into()));
+    }
+    let origin = BackupOrigin { ledger, lineage, checksum: checksum.finalize(), replaces_original };
+    found_anew(node, disk, storage, Some(origin), unix_seconds).map_err(|error| AdminError::DataDir(error.into()))
 }

@@ -8,16 +8,17 @@ use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use parking_lot::Mutex;
 use starling_core::protocol::{EntityHost, EntityOverview, EntityTypeOverview};
-use starling_quorum::{Row, TableWrite};
+use starling_quorum::{Row, TableError, TableWrite};
 use tokio::sync::oneshot;
 
 use super::Coordinator;
 use super::writer::Writer;
+use crate::admin::backup::lineage_row;
 use crate::admin::wire::{AdminRequest, AdminResponse, BackupPart, Refusal};
 use crate::environment::Connection;
 use crate::ids::{EntityId, KEY_BYTES_MAX, MessageId, NAME_BYTES_MAX, shard_of};
 use crate::mail::{Content, DEAD_LETTERS, MailChange, StoredDeadLetter, dead_letter_key, encode_row, id_in};
-use crate::record::{DUE_PREFIX, Record, due_bound, due_key, parse_due_key, record_key, type_end};
+use crate::record::{DAMAGED_RECORD, DUE_PREFIX, Record, due_bound, due_key, parse_due_key, record_key, type_end};
 use crate::session::SILENCE_TIMEOUT;
 
 /// The size of the rows that one job reads, and of a chunk of the ledger.
@@ -276,6 +277,7 @@ impl Writer<'_> {
         }
         let mut progress = backup.lock();
         if progress.has_all_pages && progress.changes.is_empty() {
+            rows.extend(self.coordinator.quorum.lineage().map(lineage_row));
             progress.ledger = Some(self.coordinator.quorum.ledger());
         }
         Ok(rows)
@@ -285,8 +287,12 @@ impl Writer<'_> {
         if !self.coordinator.quorum.ledger().has_table() {
             return Ok(None);
         }
-        let values = self.coordinator.quorum.read_table(vec![key], 0).await;
-        Ok(values.map_err(|error| Refusal(error.to_string()))?.pop().flatten())
+        match self.coordinator.quorum.read_table(vec![key], 0).await {
+            Ok(mut values) => Ok(values.pop().flatten()),
+            // An operator must be able to delete it.
+            Err(TableError::Damaged(_)) => Ok(Some(Bytes::from_static(DAMAGED_RECORD))),
+            Err(error) => Err(Refusal(error.to_string())),
+        }
     }
 
     async fn scan(&self, after: Bytes, end: Bytes) -> Result<(Vec<Row>, Option<Bytes>), Refusal> {

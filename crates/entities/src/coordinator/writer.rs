@@ -24,7 +24,7 @@ use crate::host::{BATCH_BYTES, BATCH_OPERATIONS_MAX};
 use crate::ids::{KEY_BYTES_MAX, NAME_BYTES_MAX, shard_of};
 use crate::linger::Linger;
 use crate::mail::MailChange;
-use crate::record::{due_key, record_key};
+use crate::record::{DAMAGED_RECORD, due_key, record_key};
 use crate::wire::{Batch, BatchDone, BatchMail, FromCoordinator, InboxPage};
 
 /// The size above which a batch is malformed. A host stops at [`BATCH_BYTES`], plus one record and its mail.
@@ -137,7 +137,11 @@ impl QueuedBatch {
             return Ok(Vec::new());
         }
         let keys = self.batch.loads.iter().map(|(fence, key)| record_key(self.type_name(*fence), key)).collect();
-        coordinator.quorum.read_table(keys, LOADED_BYTES).await.map_err(|error| EntityError::Load(error.to_string()))
+        match coordinator.quorum.read_table(keys, LOADED_BYTES).await {
+            // An error would fail the other loads of the batch too.
+            Err(TableError::Damaged(_)) => Ok(vec![Some(Bytes::from_static(DAMAGED_RECORD))]),
+            outcome => outcome.map_err(|error| EntityError::Load(error.to_string())),
+        }
     }
 }
 

@@ -128,18 +128,22 @@ fn read_acknowledged(disk: &mut dyn Disk) -> Option<u64> {
     u64::from_le_bytes(read_single_record(disk, ACKNOWLEDGED).ok()??).checked_sub(1)
 }
 
-/// Makes the files those of a new node. They must have no snapshot. After a crash, the node still has its cluster.
+/// Makes the files those of a new node. After a crash, the node still has its cluster.
 pub(crate) fn erase(mut hard_state: HardState, disk: &mut dyn Disk) -> io::Result<()> {
     hard_state.acknowledged = None;
     disk.replace(ACKNOWLEDGED, &encode_acknowledged(None)?)?;
     disk.replace(VOTE, &encode(&hard_state)?)?;
     disk.replace(LOG, &encode(&LogHeader { format: FORMAT, purged: None })?)?;
+    if disk.read(SNAPSHOT)?.is_some() {
+        disk.remove(SNAPSHOT)?;
+    }
     disk.replace(VOTE, &encode(&HardState { format: FORMAT, node: hard_state.node, ..HardState::default() })?)
 }
 
 /// Moves the files to a new cluster, so that the node can no longer take part in its former one.
 pub(crate) fn leave_cluster(
     mut hard_state: HardState,
+    cluster: ClusterId,
     ledger: &LedgerState,
     last: LogId,
     disk: &mut dyn Disk,
@@ -147,7 +151,7 @@ pub(crate) fn leave_cluster(
     if ledger.protocol() >= V11 {
         hard_state.format = ledger.protocol() | if ledger.has_table() { TABLE_FLAG } else { 0 };
     }
-    hard_state.cluster = Some(ClusterId::restored(hard_state.cluster));
+    hard_state.cluster = Some(cluster);
     hard_state.vote = Some(Vote::new(last.leader_id.term, hard_state.node));
     disk.replace(VOTE, &encode(&hard_state)?)
 }

@@ -14,7 +14,9 @@
 //! When the disk is full, a write is retried from its beginning until it succeeds. After any other error the content of
 //! the files is unknown, so the node stops participating in the quorum.
 
+mod cluster_id;
 pub(crate) mod files;
+mod latency;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,9 +30,12 @@ use starling_core::ids::{NodeId, Term};
 use starling_core::protocol::{LedgerEntry, V11};
 use starling_core::wire::PROTOCOL_VERSION;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+pub(crate) use self::cluster_id::ClusterId;
 use self::files::{encode, encode_acknowledged, read, read_hard_state, read_log, read_snapshot};
+pub(crate) use self::latency::DiskLatency;
+use self::latency::{LatencyMeter, WriteKind};
 use crate::disk::{Disk, MemoryDisk};
 use crate::error::QuorumError;
 use crate::raft::{LogId, RaftEntry, SnapshotMeta, Vote};
@@ -52,31 +57,8 @@ pub(crate) const TABLE_FLAG: u32 = 1 << 16;
 const DISK_FULL_RETRY_MIN: Duration = Duration::from_millis(100);
 pub(crate) const DISK_FULL_RETRY_MAX: Duration = Duration::from_secs(2);
 
-/// The random id of the cluster that a log belongs to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ClusterId(pub(crate) [u8; 16]);
-
-impl ClusterId {
-    /// Ends the id of a cluster that an operator has founded from earlier state.
-    const RESTORED: [u8; 4] = *b"anew";
-
-    /// The id of a restored cluster, or of one that was recovered from `former`.
-    pub(crate) fn restored(former: Option<ClusterId>) -> ClusterId {
-        let mut id: [u8; 16] = rand::random();
-        former.into_iter().for_each(|former| id[..8].copy_from_slice(&former.lineage()));
-        id[12..].copy_from_slice(&ClusterId::RESTORED);
-        ClusterId(id)
-    }
-
-    pub(crate) fn is_restored(self) -> bool {
-        self.0.ends_with(&ClusterId::RESTORED)
-    }
-
-    /// What a cluster shares with those that are recovered from it.
-    pub(crate) fn lineage(self) -> [u8; 8] {
-        std::array::from_fn(|index| self.0[index])
-    }
-}
+/// The interval at which a fast disk is polled while it would block.
+const BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The content of `snapshot`: the position in the log that it covers, and the encoded ledger.
 pub(crate) type SavedSnapshot = (SnapshotMeta, Vec<u8>);
@@ -128,6 +110,7 @@ pub(crate) struct QuorumStore {
     is_fast: bool,
     /// Locked during a write, so callers that must not wait do not lock it.
     disk: Mutex<Box<dyn Disk>>,
+    pub(crate) latency: LatencyMeter,
     status: Mutex<StoreStatus>,
     log: Mutex<CachedLog>,
     /// The last entry that the snapshot on disk covers. Watchers are also woken when the store fails or shuts down.
@@ -188,7 +171,7 @@ impl QuorumStore {
         });
         let snapshot_end = watch::Sender::new(snapshot_end.map(|id| id.index));
         let (disk, log) = (Mutex::new(disk), Mutex::new(log));
-        let store = QuorumStore { node, path, is_fast, disk, status, log, snapshot_end };
+        let store = QuorumStore { node, path, is_fast, disk, latency: LatencyMeter::new(), status, log, snapshot_end };
         Ok((store, snapshot))
     }
 
@@ -196,6 +179,14 @@ impl QuorumStore {
     pub(crate) fn is_new(&self) -> bool {
         let hard_state = self.hard_state();
         hard_state.vote.is_none() && hard_state.acknowledged.is_none() && self.last().is_none()
+    }
+
+    /// Returns whether the files are as a restore or a recovery has left them, so that their cluster has never served.
+    pub(crate) fn is_unused(&self) -> bool {
+        let HardState { cluster, vote, .. } = self.hard_state();
+        let log = self.log();
+        let founding_vote = log.purged.map(|last| Vote::new(last.leader_id.term, self.node));
+        cluster.is_some_and(ClusterId::is_restored) && log.entries.is_empty() && vote.is_some() && vote == founding_vote
     }
 
     pub(crate) fn hard_state(&self) -> HardState {
@@ -211,6 +202,22 @@ impl QuorumStore {
     pub(crate) fn close(&self) -> Box<dyn Disk> {
         self.mark_failed("it was stopped".to_owned());
         std::mem::replace(&mut *self.disk(), Box::new(MemoryDisk::new()))
+    }
+
+    /// Returns whether a thread is in a call of the disk, even if its caller has been dropped.
+    pub(crate) fn is_writing(&self) -> bool {
+        self.disk.is_locked()
+    }
+
+    /// Returns once the disk has been in use for this long without a pause.
+    pub(crate) async fn hangs_for(&self, duration: Duration) {
+        let mut free_at = Instant::now();
+        while free_at.elapsed() < duration {
+            sleep(BLOCKED_POLL_INTERVAL).await;
+            if !self.is_writing() {
+                free_at = Instant::now();
+            }
+        }
     }
 
     /// Returns whether anything would be lost without these files.
@@ -254,7 +261,31 @@ impl QuorumStore {
 
     /// Returns whether a write that failed with this error is retried.
     fn retries_after(&self, error: &io::Error) -> bool {
-        is_full(error) && !self.is_stopping()
+        (is_full(error) || self.would_block(error)) && !self.is_stopping()
+    }
+
+    fn would_block(&self, error: &io::Error) -> bool {
+        self.is_fast && error.kind() == io::ErrorKind::WouldBlock
+    }
+
+    /// Probes the disk until it works, or another write has returned. A failed probe harms no file, so it only counts as
+    /// pending.
+    pub(crate) async fn probe(self: &Arc<QuorumStore>) {
+        let _pending = self.latency.begin(WriteKind::Probe);
+        let started = Instant::now();
+        loop {
+            let store = Arc::clone(self);
+            let has_failed = move || store.disk().probe().is_err_and(|error| !is_full(&error));
+            let has_failed = if self.is_fast {
+                has_failed()
+            } else {
+                tokio::task::spawn_blocking(has_failed).await.unwrap_or(false)
+            };
+            if !has_failed || self.latency.current().idle < started.elapsed() {
+                return;
+            }
+            sleep(if self.is_fast { BLOCKED_POLL_INTERVAL } else { DISK_FULL_RETRY_MIN }).await;
+        }
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -453,8 +484,14 @@ impl QuorumStore {
         let mut backoff = DISK_FULL_RETRY_MIN;
         let mut disk_wait = None;
         loop {
-            let result;
+            let pending = self.latency.begin(WriteKind::Data);
+            let mut result;
             (write, result) = self.try_once(write).await?;
+            while result.as_ref().is_err_and(|error| self.would_block(error)) {
+                sleep(BLOCKED_POLL_INTERVAL).await;
+                (write, result) = self.try_once(write).await?;
+            }
+            drop(pending);
             match result {
                 Err(error) if is_full(&error) && self.failure().is_none() => {
                     let reason = format!("{}: {error}", self.path);

@@ -11,7 +11,7 @@ use starling_core::protocol::{LedgerEntry, TableBatch};
 use thiserror::Error;
 use tokio::time::{Instant, sleep};
 
-use super::{Row, Table, TableWrite};
+use super::{Row, Table, TableWrite, damaged_key};
 use crate::compaction::LOG_BYTES_STALL;
 use crate::node::Quorum;
 use crate::wire::{QuorumAnswer, QuorumRequest};
@@ -31,6 +31,9 @@ pub enum TableError {
     /// This node no longer leads in the term. A write may still be committed.
     #[error("this node does not lead the quorum")]
     NotLeader,
+    /// A row fails its checksum, and no other member has sent an intact copy.
+    #[error("{0}, and no other node has an intact copy")]
+    Damaged(#[source] io::Error),
     /// The storage could not be read; retry.
     #[error("the table cannot be read: {0}")]
     Io(#[from] io::Error),
@@ -93,11 +96,17 @@ impl Quorum {
 
     /// The values of the first keys, as many as fit in about `bytes_max`, and at least one. They are current if this
     /// node has the [leader lease](Quorum::has_leader_lease) of one term before and after the call.
+    ///
+    /// An error concerns only the first key.
     pub async fn read_table(&self, keys: Vec<Bytes>, bytes_max: usize) -> Result<Vec<Option<Bytes>>, TableError> {
         let read = move |table: &Table| {
             let (mut values, mut bytes) = (Vec::new(), 0);
-            for key in keys {
-                let value = table.get(&key)?;
+            for key in &keys {
+                let value = match table.get(key) {
+                    Ok(value) => value,
+                    Err(error) if values.is_empty() => return Err(error),
+                    Err(_) => break,
+                };
                 bytes += value.as_ref().map_or(0, Bytes::len);
                 values.push(value);
                 if bytes >= bytes_max {
@@ -106,7 +115,7 @@ impl Quorum {
             }
             Ok(values)
         };
-        Ok(self.table()?.run(read).await?)
+        self.read_verified(read).await
     }
 
     /// The first rows between two keys, both excluded, and the key after which further rows may follow. The rows have
@@ -117,7 +126,18 @@ impl Quorum {
         end: Bytes,
         bytes_max: usize,
     ) -> Result<(Vec<Row>, Option<Bytes>), TableError> {
-        Ok(self.table()?.run(move |table| table.scan(&after, Some(&end), bytes_max)).await?)
+        self.read_verified(move |table| table.scan(&after, Some(&end), bytes_max)).await
+    }
+
+    async fn read_verified<T: Send + 'static>(
+        &self,
+        read: impl Fn(&Table) -> io::Result<T> + Clone + Send + 'static,
+    ) -> Result<T, TableError> {
+        let outcome = self.shared().rpc.read_repairing(&self.table()?, read).await;
+        outcome.map_err(|error| match damaged_key(&error) {
+            Some(_) => TableError::Damaged(error),
+            None => TableError::Io(error),
+        })
     }
 
     /// The disk's error, while writes to the table wait for disk space on this node.

@@ -8,8 +8,10 @@
 //! applied all committed entries, as a leader has, and it can be copied page by page while it changes.
 //!
 //! - `leader`: reads and writes. `transfer`: copies the table to a member that lacks the log.
+//! - `repair`: the checksums of rows, and the replacement of damaged rows.
 
 mod leader;
+mod repair;
 mod transfer;
 
 use std::collections::BTreeMap;
@@ -17,6 +19,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -24,6 +27,8 @@ use starling_core::protocol::TableBatch;
 use tokio::time::sleep;
 
 pub use self::leader::TableError;
+use self::repair::damaged_key;
+pub use self::repair::{row_checksum, verify_row};
 pub(crate) use self::transfer::{TablePage, TransferProgress};
 use crate::store::{DISK_FULL_RETRY_MAX, QuorumStore, is_full};
 
@@ -42,6 +47,8 @@ pub(crate) fn is_metadata(key: &[u8]) -> bool {
 
 /// An ordered key-value store. Each change is atomic, and durable when it returns. A write that fails for lack of space,
 /// or with [`io::ErrorKind::ResourceBusy`], is retried later.
+///
+/// It stores a [`row_checksum`] for each row, and passes each row that it reads through [`verify_row`].
 pub trait TableStorage: Debug + Send + Sync + 'static {
     /// The log index of the last [`write`](Self::write) or [`promote`](Self::promote). `None` before the first.
     fn index(&self) -> io::Result<Option<u64>>;
@@ -79,11 +86,19 @@ pub(crate) struct Table {
     staged: Mutex<Option<(u64, Bytes)>>,
     /// The storage's error, while a flush waits for disk space.
     disk_full: Mutex<Option<String>>,
+    /// True if a read has failed in a way that no repair of a row can help, until the driver has seen that.
+    has_read_failure: AtomicBool,
 }
 
 impl Table {
     pub(crate) fn new(storage: Arc<dyn TableStorage>) -> Table {
-        Table { storage, memtable: Mutex::default(), staged: Mutex::default(), disk_full: Mutex::default() }
+        Table {
+            storage,
+            memtable: Mutex::default(),
+            staged: Mutex::default(),
+            disk_full: Mutex::default(),
+            has_read_failure: AtomicBool::new(false),
+        }
     }
 
     pub(crate) fn storage(&self) -> &dyn TableStorage {
@@ -99,6 +114,12 @@ impl Table {
         };
         // It fails only if the runtime is ending.
         let _ = self.run(close).await;
+    }
+
+    /// Deletes all rows of a table that has never been written through the log.
+    pub(crate) fn clear(&self) -> io::Result<()> {
+        self.storage.stage(true, &[])?;
+        self.storage.promote(0)
     }
 
     /// Applies the batch of the log entry at `index`.
@@ -171,17 +192,30 @@ impl Table {
             }
         }
         bytes = 0;
-        self.storage.scan(after, &mut |key, value| {
-            if !is_in_range(key) || limit.as_deref().is_some_and(|limit| key > limit) {
-                return false;
+        let mut cursor = Bytes::copy_from_slice(after);
+        loop {
+            let is_wanted = |key: &[u8], limit: &Option<Bytes>| {
+                is_in_range(key) && limit.as_deref().is_none_or(|limit| key <= limit)
+            };
+            let scanned = self.storage.scan(&cursor, &mut |key, value| {
+                if !is_wanted(key, &limit) {
+                    return false;
+                }
+                rows.entry(Bytes::copy_from_slice(key)).or_insert_with(|| Some(Bytes::copy_from_slice(value)));
+                bytes += key.len() + value.len();
+                if bytes >= bytes_max {
+                    limit = Some(Bytes::copy_from_slice(key));
+                }
+                bytes < bytes_max
+            });
+            let Err(error) = scanned else { break };
+            match damaged_key(&error) {
+                Some(key) if !is_wanted(&key, &limit) => break,
+                // The memtable has a later value.
+                Some(key) if key > cursor && rows.contains_key(&key) => cursor = key,
+                _ => return Err(error),
             }
-            rows.entry(Bytes::copy_from_slice(key)).or_insert_with(|| Some(Bytes::copy_from_slice(value)));
-            bytes += key.len() + value.len();
-            if bytes >= bytes_max {
-                limit = Some(Bytes::copy_from_slice(key));
-            }
-            bytes < bytes_max
-        })?;
+        }
         let rows = rows.into_iter().take_while(|(key, _)| limit.as_ref().is_none_or(|limit| key <= limit));
         Ok((rows.filter_map(|(key, value)| Some((key, value?))).collect(), limit))
     }

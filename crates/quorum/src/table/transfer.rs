@@ -67,7 +67,7 @@ impl QuorumRpc {
         let mut after = Bytes::new();
         loop {
             let start = after.clone();
-            let scanned = table.run(move |table| table.scan(&start, None, PAGE_BYTES)).await;
+            let scanned = self.read_repairing(table, move |table| table.scan(&start, None, PAGE_BYTES)).await;
             let (rows, limit) = scanned.map_err(|error| CallError::Failed(error.to_string()))?;
             let page = TablePage { vote, index, after, rows, limit };
             match self.send_request(to, QuorumRequest::TablePage(page)).await? {

@@ -2,9 +2,11 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use starling_quorum::{Disk, MemoryDisk};
+use tokio::time::Instant;
 
 /// A node's disk. Its files outlive the node. A dead node writes nothing more.
 #[derive(Clone, Debug, Default)]
@@ -22,6 +24,12 @@ struct SimDiskState {
     /// The share of that last write that is completed.
     written_percent: u64,
     has_crashed: bool,
+    /// The time that a write takes.
+    latency: Duration,
+    /// The start of the write that is waiting.
+    blocked_since: Option<Instant>,
+    /// The end of the last write. Further calls at that instant are part of it.
+    written_at: Option<Instant>,
 }
 
 /// A disk as mounted by one incarnation of a node.
@@ -49,6 +57,26 @@ impl SimDisk {
         (state.writes_left, state.written_percent) = (Some(after), written_percent);
     }
 
+    /// Makes each write take this long, until the node restarts.
+    pub(crate) fn set_latency(&self, latency: Duration) {
+        self.state().latency = latency;
+    }
+
+    pub(crate) fn latency(&self) -> Duration {
+        self.state().latency
+    }
+
+    /// Another disk with the same files.
+    pub(crate) fn copy(&self) -> io::Result<SimDisk> {
+        let mut copy = SimDisk::default();
+        for name in ["vote", "log", "snapshot", "acknowledged", "halted"] {
+            if let Some(content) = self.files.clone().read(name)? {
+                copy.files.replace(name, &content)?;
+            }
+        }
+        Ok(copy)
+    }
+
     /// Returns true if a crash is scheduled.
     pub(crate) fn is_armed(&self) -> bool {
         self.state().writes_left.is_some()
@@ -65,8 +93,24 @@ impl SimDisk {
 }
 
 impl MountedDisk {
+    /// Fails with `WouldBlock` until the disk's latency has passed.
+    fn wait(&self) -> io::Result<()> {
+        let mut state = self.disk.state();
+        let now = Instant::now();
+        if state.incarnation != self.incarnation || state.written_at == Some(now) {
+            return Ok(());
+        }
+        if now - *state.blocked_since.get_or_insert(now) < state.latency {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        state.blocked_since = None;
+        state.written_at = Some(now);
+        Ok(())
+    }
+
     /// The share of this write that is completed, in percent; an error if the node is dead.
     fn write(&self) -> io::Result<u64> {
+        self.wait()?;
         let mut state = self.disk.state();
         if state.incarnation != self.incarnation || state.has_crashed {
             return Err(io::Error::other("the node is dead"));
@@ -116,6 +160,10 @@ impl Disk for MountedDisk {
             self.disk.files.truncate(name, len)?;
         }
         MountedDisk::fail_if_torn(written_percent)
+    }
+
+    fn probe(&mut self) -> io::Result<()> {
+        self.wait()
     }
 
     fn display_path(&self, name: &str) -> String {

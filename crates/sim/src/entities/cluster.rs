@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use starling_core::ids::NodeId;
 use starling_entities::embed::{EntityService, ServiceConfig};
 use starling_quorum::{Quorum, QuorumConfig, Rank};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::environment::{Connections, Process, SimEnvironment};
 use super::history::History;
@@ -33,6 +33,7 @@ pub(super) struct SimNode {
 
 pub(super) struct RunningNode {
     pub(super) process: Arc<Process>,
+    pub(super) started_at: Instant,
     pub(super) service: EntityService,
     pub(super) quorum: Option<Quorum>,
     site_service: Arc<Mutex<Option<EntityService>>>,
@@ -126,7 +127,7 @@ impl EntityCluster {
         let service = EntityService::start(Box::new(environment), config);
         *site_service.lock() = Some(service.clone());
         self.connections.listen(node.id, service.clone(), quorum.clone());
-        Ok(node.running.insert(RunningNode { process, service, quorum, site_service }))
+        Ok(node.running.insert(RunningNode { process, started_at: Instant::now(), service, quorum, site_service }))
     }
 
     /// Kills a node, which loses its memory.

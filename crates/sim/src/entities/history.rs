@@ -23,6 +23,8 @@ pub(super) struct History {
     pub(super) backup: Option<Backup>,
     /// True if a dead letter was delivered again, and so out of order.
     pub(super) has_retried: bool,
+    /// True once bits have flipped. A call may then fail if no intact copy can be reached.
+    pub(super) has_damage: bool,
     explosions: BTreeMap<String, u8>,
 }
 
@@ -175,6 +177,9 @@ impl History {
             Ok(_) => self.count(name),
             Err(EntityError::Deadline { .. } | EntityError::Unavailable(_)) => self.count("timeout"),
             Err(EntityError::Crashed(_) | EntityError::Interrupted(_)) => self.count("interrupted"),
+            Err(EntityError::Load(reason)) if self.has_damage && reason.contains("intact copy") => {
+                self.count("damaged")
+            }
             Err(EntityError::Uncertain(_)) if name == "visit" => self.count("interrupted"),
             Err(error) => self.check(false, || format!("an unexpected error: {error}")),
         }

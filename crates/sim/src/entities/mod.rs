@@ -4,6 +4,7 @@
 //!
 //! - `cluster`: the nodes; `environment`: their connections and executors; `storage`: their tables.
 //! - `workload`: the entities and their callers; `history`: what the callers were told, and its checks; `run`: faults.
+//! - `sickness`: stalled disks, flipped bits and cloned machines.
 //! - `operations`: what operators do; `probes`: the entities that only those need.
 
 mod cluster;
@@ -12,6 +13,7 @@ mod history;
 mod operations;
 mod probes;
 mod run;
+mod sickness;
 mod storage;
 mod workload;
 
@@ -49,6 +51,15 @@ mod tests {
         for name in faults.into_iter().chain(operations).chain(calls) {
             assert!(report.contains_key(name), "{name} was not exercised: {report:?}");
         }
+    }
+
+    #[test]
+    fn sick_and_cloned_machines_are_survived() {
+        let report = run_on_paused_clock(run(0, Scenario::Sickness, true, None)).unwrap();
+        for name in ["hung-disk", "resignation", "slow-disk", "flipped-bits", "row-repair", "clone", "restore"] {
+            assert!(report.contains_key(name), "{name} was not exercised: {report:?}");
+        }
+        assert!(!report.contains_key("damaged"), "{report:?}");
     }
 
     #[test]

@@ -132,7 +132,8 @@ impl EntityRun {
         let node = &self.cluster.nodes[number];
         let (disk, table) = (Box::new(node.disk.mount()), Arc::new(node.table.open()));
         let now = self.cluster.connections.founded().0 / Term::before_founding(1, 0).0 + 1;
-        restore((Path::new("backup"), &file[..]), node.id, disk, table, now).map_err(|error| error.to_string())?;
+        restore((Path::new("backup"), &file[..]), node.id, disk, table, now, false)
+            .map_err(|error| error.to_string())?;
         self.continue_from(number, Some(lengths)).await.map(|()| Some("restore"))
     }
 
@@ -143,7 +144,7 @@ impl EntityRun {
         self.cluster.nodes.iter().flat_map(|node| &node.running).for_each(|running| running.process.kill());
         for number in (0..self.cluster.nodes.len()).rev() {
             self.cluster.crash(number).await;
-            self.cluster.nodes[number].table.set_full(false);
+            self.cluster.nodes[number].table.heal();
             if self.cluster.nodes[number].may_vote && self.cluster.nodes[number].id != survivor {
                 self.cluster.remove_node(number).await;
             }
@@ -171,7 +172,7 @@ impl EntityRun {
     }
 }
 
-async fn back_up(entities: Entities, history: Arc<Mutex<History>>) -> Option<()> {
+pub(super) async fn back_up(entities: Entities, history: Arc<Mutex<History>>) -> Option<()> {
     let lengths = history.lock().lengths();
     let (mut stream, mut file) = (entities.admin().backup_stream().await.ok()?, Vec::new());
     while let Some(chunk) = stream.next().await.ok()? {

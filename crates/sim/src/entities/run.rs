@@ -41,6 +41,9 @@ pub(super) enum Scenario {
     /// A host is cut off until others have changed its entities, and then its last batch reaches the leader.
     #[cfg(test)]
     DelayedCommit,
+    /// The leader falls sick in each way.
+    #[cfg(test)]
+    Sickness,
 }
 
 pub(super) async fn run(
@@ -70,6 +73,8 @@ impl EntityRun {
             Scenario::Each => self.each_fault().await?,
             #[cfg(test)]
             Scenario::DelayedCommit => self.delay_commits().await?,
+            #[cfg(test)]
+            Scenario::Sickness => self.each_sickness().await?,
         }
         self.history.lock().is_open = false;
         self.cluster.net.disable_faults();
@@ -123,6 +128,21 @@ impl EntityRun {
     }
 
     #[cfg(test)]
+    async fn each_sickness(&mut self) -> Result<(), String> {
+        // The restore checks the backup that was made from flipped bits.
+        for choice in [66, 69, 72, 76, 145] {
+            let leader =
+                (0..self.cluster.nodes.len()).find(|number| self.view_of(*number).is_some_and(|view| view.is_leader));
+            self.fault(leader.unwrap_or(0), choice).await?;
+            for seconds in [4, 2] {
+                self.advance(Duration::from_secs(seconds)).await?;
+                self.heal().await?;
+            }
+        }
+        Ok(())
+    }
+
+    #[cfg(test)]
     async fn delay_commits(&mut self) -> Result<(), String> {
         for number in (0..self.cluster.nodes.len()).filter(|number| !self.cluster.nodes[*number].may_vote) {
             self.cluster.isolate(number, || true);
@@ -163,7 +183,7 @@ impl EntityRun {
     pub(super) async fn heal(&mut self) -> Result<(), String> {
         self.cluster.net.heal();
         for number in 0..self.cluster.nodes.len() {
-            self.cluster.nodes[number].table.set_full(false);
+            self.heal_disk(number);
             match &self.cluster.nodes[number].running {
                 Some(node) => node.process.set_paused(false),
                 None => self.start(number).await?,
@@ -216,6 +236,10 @@ impl EntityRun {
                 node.table.set_full(true);
                 "disk-full"
             }
+            (66..69, Some(_)) if node.may_vote => self.hang_disk(number).await?,
+            (69..72, Some(_)) if node.may_vote => self.slow_disks(number),
+            (72..76, Some(_)) if node.may_vote => self.flip_bits(number),
+            (76..78, Some(_)) if node.may_vote => self.clone_machine(number).await?,
             (100.., _) => self.operate(number, (choice - 100) * 2).await?.unwrap_or("nothing"),
             _ => {
                 self.heal().await?;

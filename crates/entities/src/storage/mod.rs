@@ -1,7 +1,8 @@
 //! The quorum's table in a `redb` file.
 
+mod checksums;
+
 use std::io;
-use std::ops::Bound;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,8 +10,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use redb::backends::InMemoryBackend;
-use redb::{CompactionMode, Database, ReadableDatabase, ReadableTable, TableDefinition, TableError, WriteTransaction};
-use starling_quorum::{Row, TableStorage, TableWrite};
+use redb::{CompactionMode, Database, TableDefinition, WriteTransaction};
+use starling_quorum::{Row, TableStorage, TableWrite, row_checksum};
+
+use self::checksums::{CHECKSUMS, CHECKSUMS_INDEX, STAGED_CHECKSUMS, VerifiedRows};
 
 const ROWS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
 const STAGED_ROWS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("staged-rows");
@@ -92,6 +95,9 @@ impl RedbStorage {
         let is_first = matches!(*state, FileState::Unopened);
         let mut builder = Database::builder();
         let database = builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(is_first).open(&self.path)?;
+        if is_first {
+            checksums::rebuild_if_outdated(&database)?;
+        }
         let database = Arc::new(RwLock::new(database));
         *state = FileState::Open(Arc::clone(&database));
         Ok(Some(database))
@@ -122,15 +128,16 @@ impl RedbStorage {
         })
     }
 
-    fn read<K: redb::Key, V: redb::Value, T: Default>(
+    /// A damaged row is no failure of redb, so the file stays open.
+    fn read<T: Default>(
         &self,
-        table: TableDefinition<'_, K, V>,
-        read: impl FnOnce(&redb::ReadOnlyTable<K, V>) -> Result<T, redb::Error>,
+        read: impl FnOnce(&VerifiedRows) -> Result<io::Result<T>, redb::Error>,
     ) -> io::Result<T> {
-        self.run(false, |database| match database.read().begin_read()?.open_table(table) {
-            Err(TableError::TableDoesNotExist(_)) => Ok(T::default()),
-            table => read(&table?),
-        })
+        let verdict = self.run(false, |database| {
+            let database = database.read();
+            VerifiedRows::open(&database)?.as_ref().map(read).transpose()
+        })?;
+        verdict.unwrap_or_else(|| Ok(T::default()))
     }
 
     fn commit(&self, change: impl FnOnce(&WriteTransaction) -> Result<(), redb::Error>) -> io::Result<()> {
@@ -145,23 +152,15 @@ impl RedbStorage {
 
 impl TableStorage for RedbStorage {
     fn index(&self) -> io::Result<Option<u64>> {
-        self.read(LOG_INDEX, |table| Ok(table.get(())?.map(|index| index.value())))
+        self.run(false, |database| checksums::verified_index(&database.read()))
     }
 
     fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        self.read(ROWS, |table| Ok(table.get(key)?.map(|value| Bytes::copy_from_slice(value.value()))))
+        self.read(|rows| rows.get(key))
     }
 
     fn scan(&self, after: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {
-        self.read(ROWS, |table| {
-            for row in table.range((Bound::Excluded(after), Bound::Unbounded))? {
-                let (key, value) = row?;
-                if !visit(key.value(), value.value()) {
-                    break;
-                }
-            }
-            Ok(())
-        })
+        self.read(|rows| rows.scan(after, visit))
     }
 
     fn write(&self, index: u64, writes: &[TableWrite]) -> io::Result<()> {
@@ -169,9 +168,15 @@ impl TableStorage for RedbStorage {
         self.commit(|transaction| {
             if !self.has_staged.load(Ordering::Relaxed) {
                 transaction.delete_table(STAGED_ROWS)?;
+                transaction.delete_table(STAGED_CHECKSUMS)?;
             }
             let mut table = transaction.open_table(ROWS)?;
+            let mut checksums = transaction.open_table(CHECKSUMS)?;
             for (key, value) in writes {
+                match value {
+                    Some(value) => checksums.insert(&key[..], row_checksum(key, value))?,
+                    None => checksums.remove(&key[..])?,
+                };
                 let old = match value {
                     Some(value) => table.insert(&key[..], &value[..])?,
                     None => table.remove(&key[..])?,
@@ -192,9 +197,15 @@ impl TableStorage for RedbStorage {
         self.commit(|transaction| {
             if is_first {
                 transaction.delete_table(STAGED_ROWS)?;
+                transaction.delete_table(STAGED_CHECKSUMS)?;
             }
             let mut table = transaction.open_table(STAGED_ROWS)?;
-            rows.iter().try_for_each(|(key, value)| Ok(table.insert(&key[..], &value[..]).map(drop)?))
+            let mut checksums = transaction.open_table(STAGED_CHECKSUMS)?;
+            for (key, value) in rows {
+                table.insert(&key[..], &value[..])?;
+                checksums.insert(&key[..], row_checksum(key, value))?;
+            }
+            Ok(())
         })
     }
 
@@ -203,6 +214,8 @@ impl TableStorage for RedbStorage {
         self.commit(|transaction| {
             transaction.delete_table(ROWS)?;
             transaction.rename_table(STAGED_ROWS, ROWS)?;
+            transaction.delete_table(CHECKSUMS)?;
+            transaction.rename_table(STAGED_CHECKSUMS, CHECKSUMS)?;
             set_index(transaction, index)
         })
     }
@@ -226,6 +239,7 @@ impl TableStorage for RedbStorage {
 
 fn set_index(transaction: &WriteTransaction, index: u64) -> Result<(), redb::Error> {
     transaction.open_table(LOG_INDEX)?.insert((), index)?;
+    transaction.open_table(CHECKSUMS_INDEX)?.insert((), index)?;
     Ok(())
 }
 
@@ -288,6 +302,45 @@ mod tests {
         storage.write(2, &writes(0..190, None)).unwrap();
         assert!(storage.disk_bytes() < 2_500_000, "{}", storage.disk_bytes());
         assert_eq!(storage.get(b"199").unwrap().unwrap(), [7; 60_000][..]);
+    }
+
+    #[test]
+    fn a_bit_that_flips_in_a_value_or_a_key_after_the_start_is_noticed() {
+        for (pattern, offset, bit) in [("balance=1000", 8, 8), ("key-4", 4, 4), ("key-4", 4, 8)] {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("table");
+            let storage = RedbStorage::new(path.clone());
+            let rows = [("key-2", "a"), ("key-4", "balance=1000"), ("key-6", "b")];
+            storage.write(3, &rows.map(|(key, value)| (key.into(), Some(value.into())))).unwrap();
+            // This empties the cache, and the file is not verified again.
+            *storage.state.lock() = FileState::Failed;
+            let mut file = std::fs::read(&path).unwrap();
+            let position = file.windows(pattern.len()).position(|bytes| bytes == pattern.as_bytes()).unwrap();
+            file[position + offset] ^= bit;
+            std::fs::write(&path, file).unwrap();
+
+            for error in [storage.get(b"key-4").unwrap_err(), storage.scan(b"", &mut |_, _| true).unwrap_err()] {
+                assert_eq!(error.to_string(), "the stored row \"key-4\" is damaged");
+            }
+            storage.write(4, &[("key-5".into(), Some("c".into()))]).unwrap();
+            assert!(storage.get(b"key-4").is_err(), "a write to the same page has hidden the damage");
+        }
+    }
+
+    #[test]
+    fn rows_that_a_release_without_checksums_has_written_get_them() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("table");
+        // The second round is a downgrade and another upgrade.
+        for (index, value) in [(1, "old"), (2, "new")] {
+            let database = Database::create(&path).unwrap();
+            let transaction = database.begin_write().unwrap();
+            transaction.open_table(ROWS).unwrap().insert(&b"key"[..], value.as_bytes()).unwrap();
+            transaction.open_table(LOG_INDEX).unwrap().insert((), index).unwrap();
+            transaction.commit().unwrap();
+            drop(database);
+            assert_eq!(rows(&RedbStorage::new(path.clone()), ""), [format!("key={value}")]);
+        }
     }
 
     #[test]
