@@ -100,8 +100,10 @@ def test_stored_posts_and_dead_letters_are_delivered(sandbox: Sandbox) -> None:
     assert sandbox.run(POSTS_PROGRAM, "check", start_voters(sandbox, POSTS_PROGRAM)) == "all is there\n"
 
 
-def test_a_stored_backup_is_restored(sandbox: Sandbox) -> None:
-    sandbox.run(NODE, "entities", "restore", RELEASES / "69cb59c6/entities.backup", "--data-dir", "a")
+@pytest.mark.parametrize("directories", ["a", "abc"])
+def test_a_stored_backup_is_restored(sandbox: Sandbox, directories: str) -> None:
+    for name in directories:
+        sandbox.run(NODE, "entities", "restore", RELEASES / "69cb59c6/entities.backup", "--data-dir", name)
     assert sandbox.run(POSTS_PROGRAM, "check", start_voters(sandbox, POSTS_PROGRAM)) == "all is there\n"
 
 

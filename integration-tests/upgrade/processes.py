@@ -20,6 +20,7 @@ class Build:
     protocol: int
     program: str
     package: str
+    service: str
 
     def has_command(self, name):
         return subprocess.run([self.program, name, "--help"], capture_output=True, check=False).returncode == 0
@@ -164,3 +165,14 @@ class ClientProcess:
         rounds = self.read()
         assert self.process.wait(TIMEOUT_SECONDS) == 0
         return rounds
+
+
+class ServiceProcess(ClientProcess):
+    """A process of `entities.rs`. Its answers are the count of its acknowledged changes."""
+
+    def __init__(self, cluster, name, build):
+        self.build = build
+        command = [build.service, name, *(node.address for node in cluster.nodes.values())]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
+        self.process, _ = cluster.spawn(name, build, command, **pipes)
+        self.stored = self.read()

@@ -1,6 +1,6 @@
 """Replaces the nodes of clusters one by one, while a client of each build stays connected and computes.
 
-`check` runs this: `scenarios.py PROTOCOL OLD_PROGRAM OLD_PACKAGE NEW_PROGRAM NEW_PACKAGE`.
+`check` runs this: `scenarios.py PROTOCOL OLD_PROGRAM OLD_PACKAGE OLD_SERVICE NEW_PROGRAM NEW_PACKAGE NEW_SERVICE`.
 """
 
 import json
@@ -9,7 +9,7 @@ import sys
 import time
 from dataclasses import replace
 
-from processes import Build, Cluster, wait_for
+from processes import Build, Cluster, ServiceProcess, wait_for
 
 
 def upgrade(cluster, name, new):
@@ -26,11 +26,11 @@ def upgrade(cluster, name, new):
         each.check()
 
 
-def is_whole(cluster, build):
+def is_whole(cluster, build, services=0):
     status = json.loads(cluster.command(build, "status", "--output", "json") or "{}")
     voters = sum(node.role != "worker" for node in cluster.nodes.values())
     live = sum(voter["is_live"] for voter in status.get("voters", ()))
-    return status.get("leader") and live == voters and len(status["members"]) == len(cluster.nodes)
+    return status.get("leader") and live == voters and len(status["members"]) == len(cluster.nodes) + services
 
 
 def assert_reports_arrive(cluster, build):
@@ -96,6 +96,33 @@ def three_voters_then_the_workers(cluster, old, new):
     upgrade(cluster, "relayed-2", new)
 
 
+def entities_change_while_their_voters_and_hosts_are_replaced(cluster, old, new):
+    def replace_voter(name, build):
+        cluster.nodes[name].stop()
+        cluster.nodes[name].start(build)
+        wait_for("leader with all voters", lambda: is_whole(cluster, new, len(hosts)))
+        for host in hosts.values():
+            host.ask()
+
+    def replace_host(name):
+        acknowledged = hosts[name].finish()
+        hosts[name] = ServiceProcess(cluster, name, new)
+        assert hosts[name].stored == acknowledged
+
+    for name in ["voter-1", "voter-2", "voter-3"]:
+        cluster.start_node(name, old, "scheduler")
+    wait_for("three voters", lambda: is_whole(cluster, old))
+    hosts = {name: ServiceProcess(cluster, name, old) for name in ["host-1", "host-2"]}
+    wait_for("stored tables", lambda: len(list(cluster.home.glob("voter-*/quorum/snapshot"))) == 3)
+    replace_host("host-1")
+    for name, build in [("voter-2", new), ("voter-2", old), ("voter-1", new), ("voter-3", new), ("voter-2", new)]:
+        replace_voter(name, build)
+    replace_host("host-2")
+    # A backup verifies every row.
+    assert cluster.command(new, "entities", "backup", str(cluster.home / "backup")).startswith("wrote")
+    cluster.clients.extend(hosts.values())
+
+
 def a_task_that_the_worker_lacks_fails_with_its_name(cluster, old, new):
     cluster.start_node("scheduler", new, "scheduler")
     cluster.start_node("local", old, "worker")
@@ -136,10 +163,11 @@ def collections_run_on_workers_with_the_other_package(cluster, old, new):
 
 def main():
     protocol = int(sys.argv[1])
-    old, new = Build(protocol - 1, *sys.argv[2:4]), Build(protocol, *sys.argv[4:6])
+    old, new = Build(protocol - 1, *sys.argv[2:5]), Build(protocol, *sys.argv[5:8])
     for scenario in (
         workers_then_the_pinned_scheduler,
         three_voters_then_the_workers,
+        entities_change_while_their_voters_and_hosts_are_replaced,
         a_task_that_the_worker_lacks_fails_with_its_name,
         a_scheduler_is_downgraded_on_its_data_directory,
         collections_run_on_workers_with_the_other_package,
