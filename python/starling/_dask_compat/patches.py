@@ -55,6 +55,8 @@ _NOTES_ARRAY: Final = "notes the array, whose type decides the size of bundles"
 _SHARES_EXCHANGE: Final = "selects all groups by one exchange"
 _KEEPS_REQUESTS: Final = "keeps the annotations that request cores or devices"
 _LOST_REQUESTS: Final = "Dask drops annotations that request cores or devices, unless `optimize_graph` is false"
+_KEEPS_PERSISTED: Final = "makes a delayed call keep the futures of a persisted argument"
+_LOST_PERSISTED: Final = "a delayed call fails unless the program keeps the persisted collections that it takes"
 _NO_NETCDF: Final = "writing chunked data to netCDF on a cluster is refused"
 _NO_SCIPY: Final = "xarray refuses to write chunked data with the engine `scipy`"
 _UNGUARDED: Final = "it writes without a cluster-wide lock, which may corrupt the file"
@@ -96,6 +98,18 @@ PATCHES: Final[dict[str, Patch]] = {
         since=(2025, 4),
         before=(2025, 5),
     ),
+    "delayed_collection": Patch(
+        "dask._expr:ProhibitReuse.__dask_graph__", _KEEPS_PERSISTED, _LOST_PERSISTED, "self", since=(2025, 5)
+    ),
+    "delayed_containers": Patch(
+        "dask.delayed:_finalize_args_collections",
+        _KEEPS_PERSISTED,
+        _LOST_PERSISTED,
+        "args, collections",
+        since=(2025, 5),
+    ),
+    "array_to_delayed": Patch("dask.array.core:Array.to_delayed", _KEEPS_PERSISTED, _LOST_PERSISTED, "self"),
+    "bag_to_delayed": Patch("dask.bag.core:Bag.to_delayed", _KEEPS_PERSISTED, _LOST_PERSISTED, "self"),
     "persist": Patch(
         "dask.base:persist",
         "keeps persisted data on the cluster",
@@ -287,6 +301,13 @@ PATCHES: Final[dict[str, Patch]] = {
         f"{_LOST_REQUESTS}, and a grouped bag that is optimized twice passes through a single task",
         "dsk, keys",
         in_place=True,
+    ),
+    # Only in workers. A pass would have to rebuild every task of a bag in the client.
+    "bag_map": Patch(
+        "dask.bag.core:map_chunk",
+        "maps the items of a bag by the built-in iterator",
+        "`map` of a bag is slower",
+        applied_by="bag_maps",
     ),
     # Files are written under cluster-wide locks. A writer chooses its lock, and opens its file, before it has a graph.
     "dask_lock": Patch(

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
 from starling._dask_compat import held_files, import_hooks, patching, releases, remote_netcdf
-from starling._dask_hooks import allocations, dask_clients, entry_points, file_locks
+from starling._dask_hooks import allocations, dask_clients, entry_points, file_locks, persisted_arguments
 from starling._dask_hooks.scheduler import _Scheduler as _Scheduler
 from starling._settings import config, nodes
 
@@ -49,6 +49,7 @@ def install_patches() -> None:
     """Wraps the functions, now or when their packages are imported."""
     patching.modify("named_schedulers", lambda schedulers: schedulers.setdefault("starling", _Scheduler()))
     patching.attach_all(allocations.WRAPPERS | entry_points.WRAPPERS | file_locks.WRAPPERS)
+    patching.attach_all(persisted_arguments.WRAPPERS)
     held_files.install(is_worker=False)
     remote_netcdf.install()
 

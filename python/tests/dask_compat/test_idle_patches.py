@@ -86,6 +86,7 @@ def call_all_targets() -> None:
     dask.compute(dd.read_csv("rows-*.csv"), dd.read_parquet("rows"))
     dask.compute(array.rechunk(4)[[3, 0]], array.shuffle([[3, 0], [1, 2]], axis=0), dask.delayed(abs)(-1))
     dask.compute(bag.groupby(bool, shuffle="disk"), bag.groupby(bool, shuffle="tasks"))
+    dask.compute(dask.delayed(len)(array), dask.delayed(len)([array]), *bag.to_delayed(), array.to_delayed()[0, 0])
     da.store(array, np.zeros((4, 4)))
     dataset.groupby("group").map(lambda group: group)
     dataset.a.groupby("group").map(lambda group: group, shortcut=True)
