@@ -155,9 +155,11 @@ def _defining_method(function: object) -> object:
 
 
 def _is_data_type(function: object) -> bool:
-    """True for a class such as `list` or `numpy.float32`, which tasks get as a container or a dtype."""
+    """True for a class such as `list`, `numpy.float32` or `PCG64`: a container, a dtype or a random generator."""
     if not isinstance(function, type):
         return False
     if function.__module__ == "numpy":
         return issubclass(function, sys.modules["numpy"].generic)
+    if function.__module__.startswith("numpy.random."):
+        return issubclass(function, sys.modules["numpy.random"].BitGenerator)
     return function.__module__ == "builtins"

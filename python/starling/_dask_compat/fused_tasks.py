@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from dask._task_spec import Task
+from dask._task_spec import Alias, GraphNode, Task
 
 from starling._dask_compat.flat_tasks import EXECUTE_SUBGRAPH
 from starling._dask_compat.lowered import Graph, unwrap_copy
@@ -32,6 +32,23 @@ def replace_steps(
 def with_call(task: Task, function: Callable[..., Any], *args: Any) -> Task:
     """A task with the same key and keyword arguments."""
     return Task(task.key, function, *args, **task.kwargs, _data_producer=task.data_producer)
+
+
+def last_step(node: GraphNode) -> GraphNode:
+    """The step that gives a task's result."""
+    while type(node) is Task and node.func is EXECUTE_SUBGRAPH:
+        subgraph, output = node.args[:2]
+        node = subgraph[output]
+    return node
+
+
+def without_last_step(node: Any) -> GraphNode:
+    """A node that gives the only input of that step."""
+    if node.func is EXECUTE_SUBGRAPH:
+        subgraph, output = node.args[:2]
+        return with_call(node, node.func, {**subgraph, output: without_last_step(subgraph[output])}, *node.args[1:])
+    (source,) = node.dependencies
+    return Alias(node.key, source)
 
 
 def _steps_of(node: Any) -> Iterator[Task]:

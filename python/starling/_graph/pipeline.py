@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import NamedTuple, TypeAlias
 
 from starling._core.garbage_collection import paused_gc
+from starling._graph.bag_partitions import mark_partitions
 from starling._graph.culling import cull_tasks
 from starling._graph.fusion import fuse_tasks
 from starling._graph.graph import Key, TaskGraph
@@ -42,6 +43,7 @@ def all_passes(graph: TaskGraph, added: FeaturePasses) -> tuple[Pass, ...]:
         bind_inputs,
         fuse_tasks,
         find_speculative,
+        mark_partitions,
         find_wide_layers,
     )
 

@@ -1,21 +1,22 @@
-"""Runs fused tasks of a graph as a single task. Each step sees the same values as it would unfused: its inputs go
-through a pickle round trip, and share no memory with anything else."""
+"""Runs fused tasks of a graph as a single task. Each step sees the same values as it would unfused: its inputs are
+what a pickle round trip gives, and share nothing mutable with anything else."""
 
 from __future__ import annotations
 
+import itertools
 import pickle
 import sys
 import threading
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from starling._protocol import array_pickles, call_format, custom_serializers, serialization, task_keys
+from starling._protocol import array_pickles, call_format, custom_serializers, fresh_lists, serialization, task_keys
 from starling._protocol.wire import Buffer
 
 _SMALL_BYTES_MAX: Final = 4096
 """The size up to which copying an array is faster than finding out whether it needs a copy."""
 
-Program: TypeAlias = tuple[list[bytes], tuple[Any, ...], tuple[Any, ...], int]
+Program: TypeAlias = tuple[Sequence[bytes], tuple[Any, ...], tuple[Any, ...], int]
 """A task as a list of calls, whose operands are registers. The first hold its inputs and variables. The items are:
 
 1. the pieces of a pickled list of the mutable literals, which each task loads anew; empty if there are none;
@@ -80,22 +81,6 @@ def run_template(
     which takes the result of the one before. The first step takes `inputs`. A step's item of `arguments` is a tuple of
     the rest of its key and the variables of each program, or a list of the pieces of such a tuple's pickle.
     """
-
-    def run(program: Program, variables: Sequence[Any], values: list[Any]) -> Any:
-        pieces, initial, calls, result = program
-        literals = serialization.loads([pieces[0], *map(bytearray, pieces[1:])])[0] if pieces else ()
-        registers = [*values, *variables, *literals, *initial]
-        values.clear()
-        get = registers.__getitem__
-        for output, function, args, kwargs, released in calls:
-            if kwargs:
-                registers[output] = registers[function](*map(get, args), **{name: get(at) for name, at in kwargs})
-            else:
-                registers[output] = registers[function](*map(get, args))
-            for at in released:
-                registers[at] = None
-        return registers[result]
-
     outputs: dict[int, Any] = {}
     thread, step_keys = threading.get_ident(), task_keys.steps_by_thread if len(steps) > 1 else {}
     report_step = len(steps) > 1 and task_keys.step_reporter()
@@ -110,7 +95,7 @@ def run_template(
         step_keys[thread] = (name, *index)
         try:
             for program, values in zip(programs, variables, strict=True):
-                inputs = [run(program, values, inputs)]
+                inputs = [run_calls(program, values, inputs)]
         finally:
             step_keys.pop(thread, None)
         outputs[number] = inputs.pop()
@@ -119,13 +104,76 @@ def run_template(
     return outputs.popitem()[1]
 
 
+class BranchStep(NamedTuple):
+    """A step of `run_branches`. It is sent as a plain tuple."""
+
+    program: Program
+    literal_count: int
+    sources: tuple[int, ...]
+    """The numbers of its inputs, among those of the task followed by the result of each step."""
+    isolated: tuple[int, ...]
+    """Those that it may change, and that another step has made or takes too."""
+    released: tuple[int, ...]
+    """Those that no later step takes."""
+
+
+def run_branches(steps: Sequence[tuple[Any, ...]], input_count: int, key: Any, *values: Any) -> Any:
+    """Runs steps that may share inputs, under the key of the only one that may change them. The values are the task's
+    inputs, followed by the literals of each step."""
+    outputs = dict(enumerate(values[:input_count]))
+    literals = iter(values[input_count:])
+    thread = threading.get_ident()
+    report_step = task_keys.step_reporter()
+    task_keys.steps_by_thread[thread] = key
+    try:
+        for number, step in enumerate(map(BranchStep._make, steps), input_count):
+            if report_step:
+                report_step()
+            own_literals = list(itertools.islice(literals, step.literal_count))
+            outputs[number] = run_calls(step.program, own_literals, _take_for_branch(outputs, step))
+    finally:
+        task_keys.steps_by_thread.pop(thread, None)
+    return outputs.popitem()[1]
+
+
+def _take_for_branch(outputs: dict[int, Any], step: BranchStep) -> list[Any]:
+    taken = {source: outputs[source] for source in step.sources}
+    for source in step.released:
+        del outputs[source]
+    for source in step.isolated:
+        _isolate(taken, source)
+    return [taken[source] for source in step.sources]
+
+
+def run_calls(program: Program, variables: Sequence[Any], values: list[Any]) -> Any:
+    """Takes the inputs out of `values`, so that each is freed after its last use."""
+    pieces, initial, calls, result = program
+    literals = serialization.loads([pieces[0], *map(bytearray, pieces[1:])])[0] if pieces else ()
+    registers = [*values, *variables, *literals, *initial]
+    values.clear()
+    get = registers.__getitem__
+    for output, function, args, kwargs, released in calls:
+        if kwargs:
+            registers[output] = registers[function](*map(get, args), **{name: get(at) for name, at in kwargs})
+        else:
+            registers[output] = registers[function](*map(get, args))
+        for at in released:
+            registers[at] = None
+    return registers[result]
+
+
 def _take(outputs: dict[Any, Any], sources: Mapping[Any, Any]) -> dict[Any, Any]:
     taken = {key: outputs.pop(key) for key in set(sources.values())}
     return {name: taken[key] for name, key in sources.items()}
 
 
 def _isolate(outputs: dict[Any, Any], key: Any) -> None:
-    """Sends an output through a pickle round trip. Only buffers that are referenced elsewhere are copied."""
+    """Makes an output private. A fresh list stays as it is. Anything else goes through a pickle round trip, which
+    copies only the buffers that are referenced elsewhere."""
+    if type(outputs[key]) is list and fresh_lists.is_long_list(outputs[key]):
+        outputs[key] = outputs[key].copy()
+        if fresh_lists.has_fresh_items(outputs[key]):
+            return
     if (copy := _copy_small(outputs[key])) is not None:
         outputs[key] = copy
         return

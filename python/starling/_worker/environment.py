@@ -18,7 +18,8 @@ from starling import _distributed
 from starling._clusters.deploy import program as program_module
 from starling._clusters.deploy.program import IMPORTS_VARIABLE, MAIN_IN_TASKS, Program
 from starling._core import open_clients
-from starling._dask_compat import held_files, import_hooks, patching, remote_netcdf
+from starling._dask_compat import bag_maps, held_files, import_hooks, patching, remote_netcdf
+from starling._protocol import full_collections
 from starling._protocol.call_format import StandIn
 from starling._settings import nodes
 from starling._worker.stalled_requests import hooks as request_hooks
@@ -39,6 +40,8 @@ def preparing() -> Iterator[None]:
     held_files.install(is_worker=True)
     remote_netcdf.install()
     store_hooks.install()
+    bag_maps.install()
+    full_collections.allow_deferring()
     request_hooks.install()
     has_real = "distributed" in sys.modules or importlib.util.find_spec("distributed") is not None
     if has_real:

@@ -13,6 +13,7 @@ import sys
 from typing import Final
 
 from starling._os import IS_PORTABLE, libc
+from starling._protocol import fresh_lists
 
 IDLE_SECONDS: Final = 0.25
 """The idle time after which freed memory is returned to the OS."""
@@ -51,6 +52,7 @@ def share_arenas() -> None:
 
 def release_freed_memory() -> None:
     """Returns all free pages to the OS, including those between live allocations."""
+    fresh_lists.kept.clear()
     # Arrow's pool reuses freed memory, but releases it only during later calls.
     if (arrow_pool := getattr(sys.modules.get("pyarrow"), "default_memory_pool", None)) is not None:
         arrow_pool().release_unused()

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from starling import _os, errors
 from starling._core import task_context
-from starling._protocol import bundle_format, call_format, read_only, wire
+from starling._protocol import bundle_format, call_format, fresh_lists, read_only, wire
 from starling._protocol.wire import Buffer, Value
 from starling._worker import events
 
@@ -153,6 +153,9 @@ def _record(number: int, seconds: float | None) -> _Entry:
 
 
 def _should_plan(entry: _Entry, pieces: Sequence[Buffer]) -> bool:
+    # The partition of a bag seldom has more consumers than that.
+    if entry.loads <= _FEW_LOADS_MAX and fresh_lists.is_packed(pieces):
+        return False
     if entry.loads > 1:
         # Planning compares all buffers. A large partition that is split or sliced a few times would never repay that.
         is_affordable = entry.load_seconds > _COMPARING_SECONDS_PER_BYTE * (wire.nbytes(pieces) - _SMALL_BYTES)

@@ -28,7 +28,16 @@ from starling._core import kernel_library, open_clients, task_context, thread_co
 from starling._core.session import Session
 from starling._core.task_context import functions_by_thread
 from starling._core.task_context import get_worker as get_worker
-from starling._protocol import bundle_format, call_bundles, call_format, pinned_results, task_keys, wire
+from starling._protocol import (
+    bundle_format,
+    call_bundles,
+    call_format,
+    fresh_lists,
+    full_collections,
+    pinned_results,
+    task_keys,
+    wire,
+)
 from starling._protocol.read_only import ReadOnly
 from starling._protocol.wire import Connection, Frame, Received, Value
 from starling._worker import (
@@ -447,6 +456,10 @@ def _run(
         advice = "move it into a module, or create a local cluster under `if __name__ == '__main__':` in a script"
         raise AttributeError(f"{error}: it cannot be sent with its code; {advice}") from None
     inputs.clear()
+    if fresh_lists.kept:
+        fresh_lists.kept.clear()
+    if full_collections.deferred_until:
+        full_collections.resume_if_due()
     functions_by_thread[thread] = function
     try:
         result = function(*args, **kwargs)
@@ -461,6 +474,8 @@ def _run(
     if task_context.is_forked:
         _exit_child(SystemExit())
     del args, kwargs
+    if type(result) is fresh_lists.Intermediate:
+        result = result.pack()
     try:
         pieces, flags = call_format.result_pieces(result)
     except TypeError as error:

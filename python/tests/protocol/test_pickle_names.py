@@ -111,7 +111,10 @@ def test_functions_are_compressed_with_the_dictionary_of_the_first_release() -> 
 
 
 def test_the_names_in_pickles_of_fused_tasks_stay() -> None:
-    names: dict[str, tuple[str, ...]] = {"_protocol.fused_steps": ("FusedSteps", "_Step", "_isolate", "run_template")}
+    names: dict[str, tuple[str, ...]] = {
+        "_protocol.fused_steps": ("FusedSteps", "_Step", "_isolate", "run_template", "run_branches"),
+        "_protocol.fresh_lists": ("mark_intermediate", "unpack"),
+    }
     assert all(pickle.loads(pickled).__name__ == name for pickled, name in pickles_of(names).items())
 
 
