@@ -99,12 +99,16 @@ class TaskGraph:
     """The tasks that construct actors. Set by `cull_tasks`."""
     checkpoints: set[Key] = dataclasses.field(default_factory=set)
     """The tasks that stay unfused, so that their results can be saved. Set by the `saver`."""
+    whole_outputs: set[Key] = dataclasses.field(default_factory=set)
+    """The results that must not become parts, which a worker may copy for each reader. Set by `localize_rechunks`."""
     splits: dict[Key, dict[Item, int]] = dataclasses.field(default_factory=dict)
     """The tasks whose outputs have parts, with the part number of each item. Set by `split_outputs`."""
     exchanges: dict[Key, Exchange] = dataclasses.field(default_factory=dict)
     """The exchanges, by the key of the task that collects their writes. Set by `find_exchanges` with `splits`."""
     native: set[Key] = dataclasses.field(default_factory=set)
     """The tasks with native steps. Set by `rewrite_blocks`."""
+    chain_ends: set[Key] = dataclasses.field(default_factory=set)
+    """The tasks that join no dependent, since its retry must get the same input. Set by `join_unknown`."""
     order: list[Key] = dataclasses.field(default_factory=list)
     """All needed keys in topological order. Set by `order_tasks`."""
     groups: dict[Key, list[Key]] = dataclasses.field(default_factory=dict)

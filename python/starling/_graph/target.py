@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 from starling import _os
 from starling._core.client_base import ClientBase
@@ -29,6 +29,14 @@ class Target:
             worker["nthreads"] for worker in RpcRequest(self.session, "workers", {}).send_and_wait(flags=None)
         )
         return max(present, _os.cpu_count() if self.is_local else _THREADS_ASSUMED)
+
+    def local_worker_memory(self) -> int:
+        """The bytes that the smallest worker may use, if all are in the process of a local cluster. Otherwise 0."""
+        cluster: Any = self.client.cluster
+        if not self.is_local or cluster._may_have_other_workers():
+            return 0
+        workers = RpcRequest(self.session, "workers", {}).send_and_wait(flags=None)
+        return min((worker["memory_limit"] or _os.memory_limit() // len(workers) for worker in workers), default=0)
 
     def counts_steps(self) -> bool:
         """False while any node would apply a timeout or retries to a fused task as a whole."""

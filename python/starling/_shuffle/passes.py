@@ -2,11 +2,25 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Final
 
+from starling._graph.graph import TaskGraph
 from starling._graph.pipeline import FeaturePasses
+from starling._graph.target import Target
 from starling._shuffle.exchanges import find_exchanges
 from starling._shuffle.inlining import inline_reads
 from starling._shuffle.p2p import check_disk_shuffles
 
-SHUFFLE_PASSES: Final = FeaturePasses((check_disk_shuffles, inline_reads), (find_exchanges,))
+
+def localize_rechunks(graph: TaskGraph, target: Target) -> None:
+    """See `arrays/local_rechunk.py`, which needs NumPy."""
+    # Journals and the stages of a shuffle refer to the original tasks.
+    keeps_tasks = graph.saver.observes_tasks or graph.checkpoints or graph.retained or graph.earlier
+    if "starling._shuffle.arrays.rechunk" in sys.modules and graph.block_bytes and not keeps_tasks:
+        from starling._shuffle.arrays.local_rechunk import read_sources_whole
+
+        read_sources_whole(graph, target)
+
+
+SHUFFLE_PASSES: Final = FeaturePasses((check_disk_shuffles, inline_reads, localize_rechunks), (find_exchanges,))

@@ -5,18 +5,20 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 import math
 import pickle
 import zlib
-from collections import defaultdict
-from collections.abc import Sequence
-from typing import Any, NamedTuple
+from collections import OrderedDict, defaultdict
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 from dask.array.chunk import getitem
 from dask.array.core import Array, concatenate3, reshapelist
 from dask.array.rechunk import old_to_new
+from dask.array.utils import meta_from_array
 from dask.base import tokenize
 
 from starling._protocol.portable_functions import PortableFunction
@@ -33,6 +35,22 @@ from starling._shuffle.layers import add_layer
 
 _Overlaps = Sequence[Sequence[tuple[int, slice]]]
 """For each target along an axis, its sources and its slice of each."""
+Box = tuple[slice, ...]
+
+_DENSE_RECHUNKS_MAX: Final = 4096
+
+
+class DenseRechunk(NamedTuple):
+    """What `local_rechunk.py` must know of a rechunk of NumPy's arrays, and the tasks do not tell."""
+
+    token: str
+    item_bytes: int
+    piece_bytes: float
+    """The mean size of a piece."""
+
+
+_dense_rechunks: Final[OrderedDict[str, DenseRechunk]] = OrderedDict()
+"""The latest ones, by their tokens. Any other stays an exchange."""
 
 
 class _Plan(NamedTuple):
@@ -68,9 +86,19 @@ def rechunk(array: Any, chunks: Any) -> Any:
     def read_call(bundle: Index) -> tuple[Any, ...]:
         return read_boxes, tuple(plan.reads[position] for plan, position in zip(plans, bundle, strict=True))
 
-    name = f"rechunk-merge-{tokenize(array, chunks)}"
+    token = tokenize(array, chunks)
+    if type(meta_from_array(array)) is np.ndarray and array.dtype.kind in "biufcmM" and not math.isnan(array.size):
+        bundled_count = math.prod(sum(sum(counts) for counts, _ in plan.reads) for plan in plans)
+        _dense_rechunks[token] = DenseRechunk(token, array.dtype.itemsize, array.nbytes / bundled_count)
+        if len(_dense_rechunks) > _DENSE_RECHUNKS_MAX:
+            _dense_rechunks.popitem(last=False)
+    name = f"rechunk-merge-{token}"
     tasks = grid_tasks(array.name, name, [plan.axis for plan in plans], write_call, read_call)
     return Array(add_layer(array, name, tasks), name, chunks, meta=array)
+
+
+def dense_rechunk_of(exchange_key: str) -> DenseRechunk | None:
+    return _dense_rechunks.get(exchange_key.rpartition("-")[2])
 
 
 def _find_runs(overlaps: _Overlaps) -> list[range]:
@@ -138,3 +166,32 @@ def read_boxes(axes: Sequence[tuple[Sequence[int], Sequence[int]]], *exchanges: 
         return [getitem(whole, box) for box in boxes]
     # Other types may lose the ability to be sliced. Along an axis with several targets there is only one source.
     return [concatenate([piece[box] for piece in pieces]) for box in boxes]
+
+
+@functools.lru_cache(maxsize=64)
+def boxes_of(axes: tuple[tuple[int, int, bytes], ...]) -> Mapping[int, Box]:
+    """The pieces that `write_block` cuts, by their parts."""
+    boxes: dict[int, Box] = {0: ()}
+    for first, width, packed in axes:
+        borders = [0, *itertools.accumulate(pickle.loads(zlib.decompress(packed)))]
+        extended = {}
+        for part, box in boxes.items():
+            for bundle, (start, stop) in enumerate(itertools.pairwise(borders), first):
+                extended[part * width + bundle % width] = (*box, slice(start, stop))
+        boxes = extended
+    return boxes
+
+
+@PortableFunction
+def cut_pieces(cuts: Sequence[tuple[int, Sequence[Any]]], *blocks: Any) -> list[Any]:
+    # Each cut has the number of its block, and the indexes that lead to the piece.
+    pieces = []
+    for number, indexes in cuts:
+        piece = blocks[number]
+        for index in indexes:
+            piece = piece[index]
+        pieces.append(piece)
+    # A read copies its pieces only if it has several.
+    if len(pieces) == 1 and isinstance(pieces[0], np.ndarray):
+        return [pieces[0].copy()]
+    return pieces
