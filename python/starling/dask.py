@@ -16,7 +16,7 @@ from dask.core import flatten
 from dask.delayed import delayed
 from dask.optimization import cull
 
-from starling._blocks.passes import rewrite_blocks
+from starling._blocks.passes import join_unknown, rewrite_blocks
 from starling._core import source_changes
 from starling._core.garbage_collection import paused_gc
 from starling._core.keys import has_token
@@ -33,6 +33,7 @@ from starling._graph.pickling import Runners
 from starling._graph.pipeline import submit_graph
 from starling._graph.target import Target
 from starling._protocol import call_format, serialization
+from starling._shuffle.halos import join_halos
 from starling._shuffle.passes import SHUFFLE_PASSES
 from starling._shuffle.stages import Staging, submit_in_stages
 from starling.errors import ClusterLost, FutureCancelledError, StarlingError
@@ -45,7 +46,9 @@ else:
     __getattr__ = lazy_exports(__name__, "starling.client", "Client", "VersionMismatch")
 
 _TRAVERSED: Final = (list, set, tuple, dict, Iterator)
-_PASSES: Final = SHUFFLE_PASSES._replace(after_splitting=(*SHUFFLE_PASSES.after_splitting, rewrite_blocks))
+_PASSES: Final = SHUFFLE_PASSES._replace(
+    after_splitting=(*SHUFFLE_PASSES.after_splitting, rewrite_blocks, join_halos, join_unknown)
+)
 
 
 def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: bool = True, **options: Any) -> Any:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+from typing import Final
 
 from starling._blocks import settings
 from starling._dask_compat.known_functions import register_with_numpy
@@ -10,6 +11,9 @@ from starling._graph.fusion import fusible_keys
 from starling._graph.graph import TaskGraph
 from starling._graph.target import Target
 from starling._settings.native import Mode, read_settings
+
+_JOINED_BYTES_PER_TASK: Final = 1024
+"""Joining takes the client a while for each task, so it needs blocks of 4 MiB in a graph of 4,096 tasks."""
 
 # Other passes read these records too, also for a graph that gets no fast blocks.
 register_with_numpy(lambda: importlib.import_module("starling._blocks.rules"))
@@ -26,3 +30,13 @@ def rewrite_blocks(graph: TaskGraph, target: Target) -> None:
         plan = plan_fusion(graph, fusible, Compiler())
         compares = read_settings().mode is Mode.COMPARE
         Rewriter(graph, plan, settings.elements_min(), compares).rewrite()
+
+
+def join_unknown(graph: TaskGraph, target: Target) -> None:
+    """Runs the known steps before and after an unknown function in its task."""
+    if not graph.block_bytes or graph.saver.observes_tasks or settings.why_not_applied(graph.block_bytes):
+        return
+    if settings.elements_min() == 1 or graph.block_bytes >= _JOINED_BYTES_PER_TASK * len(graph.nodes):
+        from starling._blocks.unknown.joining import join_neighbors
+
+        join_neighbors(graph, target)

@@ -68,7 +68,7 @@ def fuse_tasks(graph: TaskGraph, target: Target) -> None:
     inputs = _inputs_of_tasks(graph)
     with_parts = graph.splits.keys() | graph.exchanges.keys()
     fusible -= {key for key, sources in inputs.items() if len(sources) == 1 and next(iter(sources)) in with_parts}
-    ends = graph.outputs | graph.checkpoints
+    ends = graph.outputs | graph.checkpoints | graph.chain_ends
     if own_options:
         # A group ends where the options change.
         for key, sources in inputs.items():

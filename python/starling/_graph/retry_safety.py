@@ -11,6 +11,13 @@ from starling._dask_compat.lazy_tasks import LazyTask
 from starling._graph.graph import Key, TaskGraph
 
 
+def may_follow_unknown(graph: TaskGraph, key: Key, effect: Effect) -> bool:
+    """False for a task with several results, if the failure of one could repeat an unknown function that another needs.
+    Without retries only a crash repeats a task, and known functions that only compute cause none."""
+    has_several_results = key in graph.splits and str(key[0]).startswith("fused-")
+    return not has_several_results or (effect is Effect.COMPUTES and not graph.has_retries)
+
+
 class RetrySafety:
     def __init__(self, graph: TaskGraph) -> None:
         self._graph = graph
@@ -21,6 +28,8 @@ class RetrySafety:
         """True if a task may become the next step after the chains that compute its inputs."""
         earlier = set(map(self._effect_of, itertools.chain.from_iterable(branches)))
         if Effect.WRITES in earlier:
+            return False
+        if Effect.UNKNOWN in earlier and not may_follow_unknown(self._graph, key, self._effect_of(key)):
             return False
         if len(branches) > 1:
             # An unknown function may write. Dask itself joins it with the next steps of its block, but never with

@@ -1,25 +1,37 @@
 """Runs random xarray programs with fast blocks, and compares them with Dask's synchronous scheduler.
 
-    python array_differential.py SEED COUNT [--cluster] [--compare]
+    python array_differential.py SEED COUNT [--cluster] [--compare] [--numbagg]
 
 Without `--cluster` the rewritten graphs run in this process. A program whose floats were summed in another order does
 not compare or round them afterwards, since a tie could then fall either way. `--compare` also compares each native
-step with its original.
+step with its original. Numba compiles for minutes, so numbagg is used only with `--numbagg`.
+
+Each program of such a run calls users' functions that change, return or keep their blocks: `careless_functions.py`.
 """
 
+import collections
+import gc
 import importlib.util
 import re
 import sys
 import tempfile
 import warnings
 
+if __name__ == "__main__" and "--numbagg" not in sys.argv:
+    # Dask looks for it on import.
+    sys.modules["numbagg"] = None
+
+import careless_functions
 import dask
 import numpy as np
 import pandas as pd
 import xarray as xr
-from block_runs import ANY_SIZE, get, load_kernels, outcomes
+from block_runs import ANY_SIZE, load_kernels, outcomes
 
 from starling import Client
+from starling._blocks.unknown import grouping
+from starling._protocol.fused_steps import run_branches
+from starling._shuffle.arrays import local_rechunk
 
 STORES = [name.lower() for name in ("zarr", "netCDF4", "h5netcdf") if importlib.util.find_spec(name)]
 TOLERANCES = {np.dtype("f2"): 2e-3, np.dtype("f4"): 2e-5, np.dtype("f8"): 1e-12}
@@ -136,6 +148,29 @@ class Program:
             if "polyfit" in expression:
                 self.fits.add(name)
 
+    def add_careless_lines(self):
+        """Adds a call of such a function, and often a step that takes both its input and its result."""
+        names = [name for name, value in self.scope.items() if isinstance(value, xr.DataArray) and value.ndim]
+        source = self.pick(*names[-2:], *names)
+        function = self.pick("change", "spoil", *careless_functions.FUNCTIONS)
+        method = self.pick("tasks", "tasks", "map_blocks", "map_blocks", "map_overlap", "two outputs")
+        blocks = self.scope[source].data
+        if not blocks.size or (method == "map_overlap" and blocks.npartitions > 16):
+            method = "tasks"
+        self.scope["apply"] = careless_functions.apply
+        result = self._define(f"{source}.copy(data=apply({source}.data, '{function}', '{method}'))", {source})
+        if self.rng.random() < 0.6:
+            self._define(f"np.fmax({result}, {source})", {result, source})
+
+    def _define(self, expression, operands):
+        name = f"v{len(self.lines)}"
+        self.scope[name] = eval(expression, self.scope)
+        self.lines.append(f"{name} = {expression}")
+        self.operands[name] = operands
+        if operands & self.inexact:
+            self.inexact.add(name)
+        return name
+
     def inexact_steps(self, name):
         """The variables on the way from a sum to this one."""
         if name not in self.inexact:
@@ -155,7 +190,7 @@ class Program:
             xr.testing.assert_allclose(ours, theirs, rtol=tolerance, atol=0)
         except AssertionError:
             operands = set().union(*(self.operands[step] for step in steps))
-            with warnings.catch_warnings():
+            with warnings.catch_warnings(), careless_functions.careful():
                 warnings.simplefilter("ignore")
                 arrays = dask.compute(*(self.scope[operand].data for operand in operands), scheduler="sync")
             scale = max(map(largest_magnitude, [theirs.values, *arrays]))
@@ -178,31 +213,41 @@ def reverse(block):
     return block[::-1]
 
 
-def check(seed, folder, scheduler):
+def check(seed, folder, scheduler, is_careless=False):
     """Raises `AssertionError` with the program if the results differ."""
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
         program = Program(seed, folder)
-        for _ in range(program.rng.integers(2, 9)):
+        for _ in range(program.rng.integers(2, 6 if is_careless else 9)):
+            if is_careless and program.rng.random() < 0.3:
+                program.add_careless_lines()
             program.add_line()
+        if is_careless:
+            program.add_careless_lines()
+            program.add_line()
+        # Without Dask's optimizer, all fusion is Starling's.
+        optimizes = not is_careless or seed % 5 > 1
         names = program.results()
-        collections = [program.scope[name] for name in names]
+        arrays = [program.scope[name] for name in names]
 
         def compute(scheduler):
             try:
                 if seed % 5 == 4:
-                    return dask.compute(*map(dask.delayed(lambda it: it), collections), scheduler=scheduler)
-                return dask.compute(*collections, scheduler=scheduler)
+                    return dask.compute(*map(dask.delayed(lambda value: value), arrays), scheduler=scheduler)
+                return dask.compute(*arrays, scheduler=scheduler, optimize_graph=optimizes)
             except Exception as error:
                 return error
 
-        expected = compute("sync")
+        with careless_functions.careful():
+            expected = compute("sync")
         with dask.config.set(ANY_SIZE), outcomes() as counts:
             results = compute(scheduler)
     try:
         if isinstance(expected, Exception) or isinstance(results, Exception):
             assert type(results) is type(expected), f"{results!r} instead of {expected!r}"
             return counts
+        if not optimizes:
+            careless_functions.assert_kept_are_unchanged()
         assert not counts.failed, counts.failed[0]
         for name, ours, theirs in zip(names, results, expected, strict=True):
             program.check_result(name, ours, theirs)
@@ -213,19 +258,33 @@ def check(seed, folder, scheduler):
 
 def main(first, count, *options):
     load_kernels()
-    scheduler = Client(n_workers=2, threads_per_worker=1, set_as_default=False) if "--cluster" in options else get
+    # Rechunks become exchanges only while a client is open.
+    client = Client(n_workers=2 if "--cluster" in options else 0, threads_per_worker=1)
+    dask.config.set(scheduler="sync")
+    scheduler = client if "--cluster" in options else careless_functions.get
+    # These small arrays take the paths of large ones.
+    grouping._WIDTH_MIN = 1
+    local_rechunk._PIECE_BYTES_MIN = local_rechunk._SOURCE_BYTES_MIN = 0
+    gc.set_threshold(100_000)
+    reached = collections.Counter()
     if "--compare" in options:
         dask.config.set({"starling.native": "compare"})
     failures = 0
     for seed in range(int(first), int(first) + int(count)):
         with tempfile.TemporaryDirectory() as folder:
             try:
-                check(seed, folder, scheduler)
+                check(seed, folder, scheduler, is_careless=True)
             except AssertionError as error:
                 failures += 1
                 print(error, flush=True)
+        if graph := vars(careless_functions.get).pop("last", None):
+            reached["chains"] += bool(graph.groups)
+            reached["branches"] += any(getattr(node, "func", None) is run_branches for node in graph.nodes.values())
+            reached["local rechunks"] += bool(graph.whole_outputs)
         if seed % 100 == 99:
             print(f"at seed {seed}, {failures} programs have differed", flush=True)
+    print(f"{failures} of {count} programs have differed. Those with fused tasks, by kind: {dict(reached)}")
+    client.close()
     sys.exit(failures > 0)
 
 

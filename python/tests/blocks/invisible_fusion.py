@@ -13,6 +13,7 @@ import signal
 import time
 from pathlib import Path
 
+import careless_functions
 import dask
 import dask.array as da
 import numpy as np
@@ -46,6 +47,8 @@ class Result:
     expression: str
     sink: str
     fault: Fault
+    function: str | None = None
+    """One of `careless_functions.py`, which only this result needs."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -58,6 +61,8 @@ class Case:
     """With 16 blocks, the first level of a reduction is fused too."""
     logs_writes: bool
     """Otherwise the writes are native, and only the values of an update show a repetition."""
+    shared_function: str | None = None
+    """One that all results need."""
 
 
 def generate_case(seed):
@@ -80,7 +85,16 @@ def generate_case(seed):
         results.append(Result(rng.choice(["read", "shifted", "anomaly"]), sink, rng.choice(faults)))
     retries = rng.choice([0, 1, 1, 2])
     chunks = (rng.choice([1, 4, 4]), 4)
-    return Case(results, method, retries, optimizes, chunks, logs_writes=rng.random() < 0.7)
+    logs_writes = rng.random() < 0.7
+    functions = [None] * 8 + ["change", "spoil", *careless_functions.FUNCTIONS]
+    results = [dataclasses.replace(result, function=rng.choice(functions)) for result in results]
+    return Case(results, method, retries, optimizes, chunks, logs_writes, rng.choice(functions))
+
+
+def call_logged(block, name, log):
+    with log.open("a") as file:
+        file.write(".")
+    return careless_functions.FUNCTIONS[name](block, log)
 
 
 def is_first_time(marker):
@@ -163,15 +177,27 @@ class Run:
         if any(result.fault is Fault.CANCELLED for result in case.results):
             # No result begins before the cancellations have arrived.
             read = read * self._late_row("start")
+        if case.shared_function:
+            read = self._apply(read, case.shared_function, "shared")
         shifted = read + 273
         self.expressions = {"read": read, "shifted": shifted, "anomaly": shifted - read.mean(1, keepdims=True)}
         self.arrays = [self._build(number, result) for number, result in enumerate(case.results)]
+
+    def _apply(self, array, function, owner):
+        log = self.folder / f"calls-{owner}"
+        log.touch()
+        return careless_functions.as_tasks(array, call_logged, function, log)
+
+    def count_calls(self, owner):
+        return (self.folder / f"calls-{owner}").stat().st_size
 
     def _late_row(self, name):
         return as_row(self.client.submit(wait_for_file, self.folder / name))
 
     def _build(self, number, result):
         array = self.expressions[result.expression] * (number + 2)
+        if result.function:
+            array = array + self._apply(self.expressions[result.expression], result.function, number)
         if result.sink == "store and continue":
             stored = self._store(array, number, result, return_stored=True)
             return self._inject(stored, number, result.fault).sum(1)
@@ -253,6 +279,15 @@ def pair(first, second):
 CASES = {
     "cancelled write": pair(Result("read", "store", Fault.CANCELLED), Result("read", "mean", Fault.NONE)),
     "retried update": pair(Result("shifted", "update", Fault.NONE), Result("shifted", "mean", Fault.READ_FAILS_ONCE)),
+    "crash beside a shared function": Case(
+        [Result("read", "mean", Fault.NONE), Result("shifted", "rows", Fault.READ_CRASHES_ONCE)],
+        "dask.compute",
+        retries=0,
+        optimizes=False,
+        chunks=(4, 4),
+        logs_writes=True,
+        shared_function="change",
+    ),
     **{f"seed {seed}": generate_case(seed) for seed in range(FIRST_SEED, FIRST_SEED + CASE_COUNT)},
 }
 
@@ -273,6 +308,12 @@ def test_fusion_changes_no_outcome_and_no_write(cluster, tmp_path, case):
         repeated = {key for key, count in writes.items() if count > 1}
         may_repeat = {f"c/{FAULTY_BLOCK}/0"} if fault is Fault.WRITE_FAILS_ONCE else set()
         assert repeated <= may_repeat, f"a finished write was repeated: {case}"
+    block_count = len(VALUES) // case.chunks[0]
+    owners = [number for number, result in enumerate(case.results) if result.function and result.fault is Fault.NONE]
+    if case.shared_function:
+        owners.append("shared")
+    for owner in owners:
+        assert fused.count_calls(owner) <= block_count, f"another result has repeated an unknown function: {case}"
     # All values are exact in any order of summation.
     assert outcomes == expected, f"an outcome differs: {case}"
     for number, target in fused.targets.items():

@@ -6,6 +6,7 @@ import itertools
 import threading
 
 import array_differential
+import careless_functions
 import dask
 import dask.array as da
 import flox.core
@@ -427,6 +428,12 @@ def test_explain_gives_the_reason_for_a_store(tmp_path):
     assert "runs as it is, since the array has shards:\n  getter (4)" in starling.explain(
         da.from_zarr(array, chunks=200) + 1
     )
+
+
+def test_random_programs_with_careless_functions_agree_with_dask(tmp_path):
+    with xr.set_options(use_numbagg=False):
+        for seed in range(SEED, SEED + CASES // 30):
+            array_differential.check(seed, tmp_path, careless_functions.get, is_careless=True)
 
 
 def test_random_xarray_programs_agree_with_dask(tmp_path):

@@ -1,0 +1,109 @@
+"""What the tasks around an unknown function do, and how they are connected."""
+
+from __future__ import annotations
+
+import functools
+from collections import Counter, defaultdict
+from collections.abc import Collection, Hashable
+from typing import NamedTuple
+
+from starling._blocks.graph.purity import is_known_call
+from starling._blocks.program import Program, run_program
+from starling._dask_compat.effects import Effect, EffectFinder
+from starling._dask_compat.flat_tasks import FlatTask, Kind, flatten_task
+from starling._dask_compat.graphs import TASK_CLASSES, Alias
+from starling._dask_compat.lazy_tasks import LazyTask
+from starling._graph.graph import Key, TaskGraph, layer_of
+
+
+class Described(NamedTuple):
+    task: FlatTask
+    effect: Effect
+    is_known: bool
+    """True if it changes none of its inputs."""
+
+
+class Tasks:
+    """Examines a task only when it is asked for."""
+
+    def __init__(self, graph: TaskGraph) -> None:
+        self.graph = graph
+        self._effects = EffectFinder()
+        self._described: dict[Key, Described | None] = {}
+
+    def describe(self, key: Key) -> Described | None:
+        """`None` for a task that writes, or whose form is not known."""
+        if key not in self._described:
+            self._described[key] = self._describe(key)
+        return self._described[key]
+
+    def _describe(self, key: Key) -> Described | None:
+        node = self.graph.nodes.get(key)
+        if not isinstance(node, TASK_CLASSES) or node.block_fusion:
+            return None
+        task = flatten_task(node.expand() if isinstance(node, LazyTask) else node)
+        if task is None:
+            return None
+        effect = self._effects.of_value(task.literals)
+        if effect is Effect.WRITES:
+            return None
+        return Described(task, effect, effect is not Effect.UNKNOWN and _changes_nothing(task))
+
+    def unknown_layers(self) -> set[Hashable]:
+        """One task stands for its layer. That only chooses where to look: each step of a group is examined."""
+        examples = {key[0]: key for key in self.graph.nodes if type(key) is tuple and key}
+        layers = set()
+        for layer, key in examples.items():
+            described = self.describe(key)
+            if described is not None and not described.is_known:
+                layers.add(layer)
+        return layers
+
+    @functools.cached_property
+    def inputs(self) -> dict[Key, Collection[Key]]:
+        """The distinct inputs of each node, with aliases resolved."""
+        graph = self.graph
+        inputs: dict[Key, Collection[Key]] = {}
+        for key, node in graph.nodes.items():
+            if not isinstance(node, Alias):
+                inputs[key] = set(map(graph.resolve, node.dependencies))
+        return inputs
+
+    @functools.cached_property
+    def dependents(self) -> dict[Key, list[Key]]:
+        dependents = defaultdict(list)
+        for key, sources in self.inputs.items():
+            for source in sources:
+                dependents[source].append(key)
+        return dependents
+
+    @functools.cached_property
+    def depths(self) -> dict[Key, int]:
+        """The longest path from a root to each node. Those on a cycle, or behind one, are left out."""
+        waiting = {key: sum(source in self.inputs for source in sources) for key, sources in self.inputs.items()}
+        order = [key for key, count in waiting.items() if not count]
+        depths = dict.fromkeys(order, 0)
+        for source in order:
+            for key in self.dependents[source]:
+                waiting[key] -= 1
+                if not waiting[key]:
+                    depths[key] = depths[source] + 1
+                    order.append(key)
+        return depths
+
+    @functools.cached_property
+    def widths(self) -> Counter[Hashable]:
+        return Counter(map(layer_of, self.inputs))
+
+
+def _changes_nothing(task: FlatTask) -> bool:
+    for call, keywords in task.structure.calls:
+        operands = map(task.structure.resolve, call)
+        function, *literals = (task.literals[number] for kind, number in operands if kind == Kind.LITERAL)
+        if function is run_program:
+            is_known = all(inner.is_known for inner in Program.load(literals[0]).calls)
+        else:
+            is_known = is_known_call(function, len(call) - len(keywords) - 1, keywords, literals)
+        if not is_known:
+            return False
+    return True
