@@ -64,11 +64,11 @@ pub(super) fn accumulators(reduction: &Reduction) -> Option<Box<dyn Accumulators
         (Fold::Sum, Type::F32, false) => of::<WideSum<false>>(reduction),
         (Fold::Sum, Type::F64, true) => of::<CompensatedSum<true>>(reduction),
         (Fold::Sum, Type::F64, false) => of::<CompensatedSum<false>>(reduction),
-        (Fold::Sum, Type::I64 | Type::U64, _) => of::<WrappingSum>(reduction),
+        (Fold::Sum, Type::I64 | Type::U64, _) => of::<Wrapping<false>>(reduction),
         (Fold::Sum, Type::Bool, _) if reduction.values.is_none() => of::<Counting>(reduction),
         (Fold::Product, Type::F32, false) => of::<BoundedProduct<f32>>(reduction),
         (Fold::Product, Type::F64, false) => of::<BoundedProduct<f64>>(reduction),
-        (Fold::Product, Type::I64 | Type::U64, false) => of::<WrappingProduct>(reduction),
+        (Fold::Product, Type::I64 | Type::U64, false) => of::<Wrapping<true>>(reduction),
         (Fold::Product, ..) => return None,
         (_, Type::F32, true) => extreme::<f32, true>(reduction),
         (_, Type::F32, false) => extreme::<f32, false>(reduction),
@@ -196,12 +196,13 @@ impl<const SKIPS_NAN: bool> Folding for CompensatedSum<SKIPS_NAN> {
     }
 }
 
-struct WrappingSum;
+/// The sum or the product of integers.
+struct Wrapping<const IS_PRODUCT: bool>;
 
-impl Folding for WrappingSum {
+impl<const IS_PRODUCT: bool> Folding for Wrapping<IS_PRODUCT> {
     type Item = i64;
     type Value = i64;
-    const START: i64 = 0;
+    const START: i64 = if IS_PRODUCT { 1 } else { 0 };
 
     #[inline(always)]
     fn widen(item: i64) -> i64 {
@@ -210,7 +211,7 @@ impl Folding for WrappingSum {
 
     #[inline(always)]
     fn add(value: &mut i64, _: &mut i64, other: i64) {
-        *value = value.wrapping_add(other);
+        *value = if IS_PRODUCT { value.wrapping_mul(other) } else { value.wrapping_add(other) };
     }
 
     #[inline(always)]
@@ -262,29 +263,6 @@ macro_rules! bounded_product {
 
 bounded_product!(f32);
 bounded_product!(f64);
-
-struct WrappingProduct;
-
-impl Folding for WrappingProduct {
-    type Item = i64;
-    type Value = i64;
-    const START: i64 = 1;
-
-    #[inline(always)]
-    fn widen(item: i64) -> i64 {
-        item
-    }
-
-    #[inline(always)]
-    fn add(value: &mut i64, _: &mut i64, other: i64) {
-        *value = value.wrapping_mul(other);
-    }
-
-    #[inline(always)]
-    fn finish(value: i64, _: i64) -> i64 {
-        value
-    }
-}
 
 /// The sum of booleans is their count, so this fold has no values.
 struct Counting;

@@ -6,7 +6,6 @@
 //! once.
 
 mod elements;
-mod float_flags;
 mod fold;
 mod plan;
 mod space;
@@ -21,6 +20,7 @@ use self::fold::Accumulators;
 use self::plan::{Plan, Reduction, Sink};
 use self::space::{Space, Strided, TILE};
 use self::steps::Interpreter;
+use crate::float_flags;
 
 /// Why a pass has no result. The caller then runs the original functions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,9 +1,10 @@
 //! Runs the steps of a plan on one tile.
 
+use super::Failure;
 use super::elements::{self, Buffer};
 use super::plan::{LOOP_INPUTS_MAX, Operation, Plan};
 use super::space::{Strided, Tile};
-use super::{Failure, float_flags};
+use crate::float_flags;
 
 pub(super) struct Interpreter<'a> {
     plan: &'a Plan,

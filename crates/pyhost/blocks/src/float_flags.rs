@@ -12,7 +12,7 @@ unsafe extern "C" {
 }
 
 /// Returns the flags, and clears them.
-pub(super) fn take() -> u8 {
+pub(crate) fn take() -> u8 {
     let raised = fetestexcept(C_FLAGS.iter().sum());
     if raised == 0 {
         return 0;
