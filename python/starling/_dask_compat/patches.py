@@ -478,6 +478,7 @@ PATCHES: Final[dict[str, Patch]] = {
         "sys:meta_path", "replaces the method `p2p` in the package dask-array", applied_by="_shuffle"
     ),
     "held_files": Patch("sys:meta_path", "keeps workers on the file that xarray has opened", applied_by="held_files"),
+    "numbagg_compiler": Patch("sys:meta_path", "keeps numbagg's compiled code", applied_by="numbagg_compiler"),
     "stalled_requests": Patch(
         "sys:meta_path", "repeats a worker's stalled reads through fsspec and Zarr", applied_by="stalled_requests"
     ),

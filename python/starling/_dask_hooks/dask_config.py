@@ -12,7 +12,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
 from starling._dask_compat import held_files, import_hooks, patching, releases, remote_netcdf
-from starling._dask_hooks import allocations, dask_clients, entry_points, file_locks, persisted_arguments
+from starling._dask_hooks import (
+    allocations,
+    dask_clients,
+    entry_points,
+    file_locks,
+    numbagg_compiler,
+    persisted_arguments,
+)
 from starling._dask_hooks.scheduler import _Scheduler as _Scheduler
 from starling._settings import config, nodes
 
@@ -52,6 +59,7 @@ def install_patches() -> None:
     patching.attach_all(persisted_arguments.WRAPPERS)
     held_files.install(is_worker=False)
     remote_netcdf.install()
+    numbagg_compiler.install()
 
 
 def worker_environment(overrides: Mapping[str, Any] | None = None) -> dict[str, str]:

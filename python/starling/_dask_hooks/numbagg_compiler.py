@@ -1,0 +1,38 @@
+"""Lets numbagg compile through `_dask_compat/numba_cache.py` while a client is open, and in the processes of tasks."""
+
+from __future__ import annotations
+
+import types
+from typing import Any
+
+from starling._core import open_clients
+from starling._dask_compat import import_hooks
+
+
+def install() -> None:
+    import_hooks.after_import("numbagg.decorators", _replace_numba)
+
+
+def _replace_numba(decorators: types.ModuleType) -> None:
+    numba = getattr(decorators, "numba", None)
+    if isinstance(numba, types.ModuleType):
+        vars(decorators)["numba"] = _CachingNumba(numba)
+
+
+class _CachingNumba:
+    """Stands for the module, in numbagg only."""
+
+    def __init__(self, numba: types.ModuleType) -> None:
+        self._numba = numba
+
+    def guvectorize(self, *args: object, **options: object) -> Any:
+        from starling._dask_compat import block_functions, numba_cache
+
+        # With `fastmath`, other code has the same symbols. With `cache`, the user has chosen Numba's own.
+        is_default = not options.get("fastmath") and not options.get("cache")
+        if open_clients.are_open and is_default and not block_functions.why_unknown("numbagg"):
+            return numba_cache.guvectorize(self._numba, *args, **options)
+        return self._numba.guvectorize(*args, **options)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._numba, name)
