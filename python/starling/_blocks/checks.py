@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import functools
+import inspect
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 
 import numpy as np
 
@@ -23,6 +24,14 @@ def require_checked(record: KnownFunction, function: Callable[..., object]) -> N
     refusal = _check(record, function, is_dry_run(), library.is_available())
     if refusal is not None:
         raise type(refusal)(*refusal.args)
+
+
+def require_signature(rule: Rule, args: Sequence[object], kwargs: Mapping[str, object]) -> None:
+    """Declines a call whose arguments the rule does not take."""
+    try:
+        inspect.signature(rule.replace).bind(None, *args, **kwargs)
+    except TypeError:
+        raise Declined("the call has other arguments than the native form") from None
 
 
 @functools.cache

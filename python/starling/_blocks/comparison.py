@@ -133,6 +133,10 @@ def _measure_bounds(call: OriginalCall, rounding: Rounding, expected: Sequence[o
         reference = evaluate(lambda terms: terms)
         if rounding is Rounding.WEIGHTED_SUM:
             probes = [[step * part for part in evaluate(np.abs)]]
+        elif rounding is Rounding.HISTOGRAM:
+            # NumPy takes the differences of a cumulative sum, whose error is that of all weights.
+            total = sum(np.nansum(abs(weights), dtype=float) for weights in _arrays_of(call.args[-1]))
+            probes = [[step * part + _ULPS * np.finfo(float).eps * total for part in evaluate(np.abs)]]
         elif rounding is Rounding.PRODUCT:
             # Nothing cancels. But the factors may be cast to the dtype of the result.
             dtype = np.asarray(expected[0]).dtype
@@ -152,12 +156,16 @@ def _measure_bounds(call: OriginalCall, rounding: Rounding, expected: Sequence[o
 
 def _evaluate_in_float64(call: OriginalCall, rounding: Rounding, change: Callable[[Array], Array]) -> list[Array]:
     """The parts of the result for changed terms. A part that is not of floats is 0."""
-    # The further arrays of a reduction are labels.
-    change_others = None if rounding is Rounding.REDUCTION else change
-    first = _widen(call.args[0], change)
-    others = [_widen(value, change_others) for value in call.args[1:]]
-    kwargs = {name: _widen(value, change_others) for name, value in call.kwargs.items()}
-    parts = map(np.asarray, _parts(call.function(first, *others, **kwargs)))
+    if rounding is Rounding.HISTOGRAM:
+        # Changed values would fall into other bins.
+        args = [*call.args[:-1], _widen(call.args[-1], change)]
+        kwargs = call.kwargs
+    else:
+        # The further arrays of a reduction are labels.
+        change_others = None if rounding is Rounding.REDUCTION else change
+        args = [_widen(call.args[0], change), *(_widen(value, change_others) for value in call.args[1:])]
+        kwargs = {name: _widen(value, change_others) for name, value in call.kwargs.items()}
+    parts = map(np.asarray, _parts(call.function(*args, **kwargs)))
     return [part.astype(float) if part.dtype.kind == "f" else np.zeros(()) for part in parts]
 
 

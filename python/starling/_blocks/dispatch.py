@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import inspect
 import itertools
 import logging
 import math
@@ -23,7 +22,7 @@ from starling._blocks.rules.declaring import Original
 from starling._blocks.rules.partials import COMPOSED, reduces_concatenation
 from starling._blocks.rules.storage import Encoded
 from starling._dask_compat.block_functions import is_toolz
-from starling._dask_compat.known_functions import Access, KnownFunction, Role, Rule, record_of
+from starling._dask_compat.known_functions import Access, KnownFunction, Role, Rule, record_of, unwrap
 from starling.errors import FutureCancelledError, NativeError
 
 NO_RULE: Final = "it has no native form"
@@ -42,10 +41,11 @@ class Dispatcher:
 
     def call(self, function: Any, args: Sequence[object], kwargs: Mapping[str, object]) -> object:
         """For a call that changes no array. The arguments and the result may be lazy."""
+        function = unwrap(function)
         while type(function) is functools.partial:
             args = [*function.args, *args]
             kwargs = {**function.keywords, **kwargs}
-            function = function.func
+            function = unwrap(function.func)
         record = COMPOSED if reduces_concatenation(function) else record_of(function)
         try:
             result = self._offer(record, function, args, kwargs)
@@ -92,7 +92,7 @@ class Dispatcher:
         except (Declined, FutureCancelledError, MemoryError, NativeError, Warning, StoreFailed):
             raise
         except Exception as error:
-            require(_takes_arguments(rule, args, kwargs), "the call has other arguments than the native form")
+            checks.require_signature(rule, args, kwargs)
             _logger.debug("the rule of %s has failed", record.name, exc_info=True)
             raise RuleFailed(f"{type(error).__name__}: {error}") from None
         if self._compares and record.access is not Access.WRITES:
@@ -132,6 +132,9 @@ class Dispatcher:
         for value in args:
             while isinstance(value, (list, tuple, dict)) and value:
                 value = list(value.values())[-1] if isinstance(value, dict) else value[0]
+            if type(value).__name__ == "MultiArray":
+                # The parts of flox's variance.
+                value = vars(value)["arrays"][0]
             if type(value) is Lazy or (type(value) is np.ndarray and value.size >= self._size_min):
                 return True
         if not rule.broadcasts:
@@ -154,11 +157,3 @@ def label_of(function: Any) -> str:
 
 def _with_computed_arguments(function: Original, args: Sequence[object], kwargs: Mapping[str, object]) -> OriginalCall:
     return OriginalCall(function, list(map(force, args)), {name: force(value) for name, value in kwargs.items()})
-
-
-def _takes_arguments(rule: Rule, args: Sequence[object], kwargs: Mapping[str, object]) -> bool:
-    try:
-        inspect.signature(rule.replace).bind(None, *args, **kwargs)
-    except TypeError:
-        return False
-    return True

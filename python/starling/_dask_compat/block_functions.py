@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import importlib
 import sys
 import types
 from collections.abc import Callable
@@ -20,6 +21,10 @@ VERSIONS: Final[dict[str, tuple[Version, Version]]] = {
     "numbagg": ((0, 8), (1,)),
     "numpy": ((2,), (3,)),
     "xarray": ((2025, 1), (2028,)),
+    "xclim": ((1,), (2,)),
+    "xgcm": ((0, 10), (1,)),
+    "xhistogram": ((0, 3, 2), (1,)),
+    "xskillscore": ((0, 0, 29), (1,)),
     "zarr": ((3, 1), (4,)),
 }
 """The first known release of each package, and the first one that is not."""
@@ -67,6 +72,12 @@ def _spell_helper(function: types.FunctionType, name: str) -> str:
 def flox_aggregation(name: str, dtype: object) -> Any:
     """The `Aggregation` that flox gives its tasks for an array of this dtype."""
     return sys.modules["flox.aggregations"]._initialize_aggregation(name, None, dtype, float("nan"), 0, None)
+
+
+def interpolate_linearly(known: object, rows: object, wanted: object) -> Any:
+    """The formula of SciPy's `interp1d`, which differs between releases. It only indexes `rows`."""
+    formula = importlib.import_module("scipy.interpolate").interp1d._call_linear
+    return formula(types.SimpleNamespace(x=known, _y=rows), wanted)
 
 
 def clip_ufunc() -> Any:

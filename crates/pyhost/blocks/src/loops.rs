@@ -21,7 +21,8 @@ struct Table {
 
 /// Maps `f64` to `i64`: the number of edges that are not above it, or for NaN that of all edges.
 ///
-/// The table has negative infinity, at least one edge in ascending order, and NaN. An edge that nothing reaches is NaN.
+/// The table has the fields of a [`Spacing`], negative infinity, the edges in ascending order, and NaN. An edge that
+/// nothing reaches is NaN too.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn starling_find_bins(
     _context: *mut c_void,
@@ -31,28 +32,58 @@ unsafe extern "C" fn starling_find_bins(
     table: &Table,
 ) -> c_int {
     // SAFETY: by the module's contract.
-    let bounds = unsafe { from_raw_parts(table.items, table.len) };
+    let items = unsafe { from_raw_parts(table.items, table.len) };
+    let &[first, scale, error, ref bounds @ ..] = items else { return FAILED };
     let [_, edges @ .., _] = bounds else { return FAILED };
-    let (Some(&first), Some(&last)) = (edges.first(), edges.last()) else { return FAILED };
-    let highest = edges.len() as f64;
-    let scale = (highest - 1.0) / (last - first);
-    for at in 0..*len {
-        // SAFETY: by the module's contract.
-        let value = unsafe { operands[0].offset(at as isize * strides[0]).cast::<f64>().read() };
-        // Most edges are evenly spaced, and then this guess is right.
-        let guess = (value - first) * scale + 1.0;
-        let guess = if guess < highest { guess } else { highest };
-        let guess = if guess > 0.0 { guess } else { 0.0 };
-        // SAFETY: the guess is between 0 and a length.
-        let mut bin = unsafe { guess.to_int_unchecked::<i64>() } as usize;
-        let reaches_bin = (bounds[bin] <= value) | value.is_nan();
-        if !reaches_bin | (bounds[bin + 1] <= value) {
-            bin = edges.partition_point(|edge| *edge <= value);
+    let Ok(edge_count) = i32::try_from(edges.len()) else { return FAILED };
+    // SAFETY: likewise.
+    let values = unsafe { from_raw_parts(operands[0].cast::<f64>(), if strides[0] == 0 { 1 } else { *len }) };
+    // SAFETY: likewise.
+    let bins = unsafe {
+        operands[1].cast::<i64>().write_bytes(0, *len);
+        from_raw_parts_mut(operands[1].cast::<i64>(), *len)
+    };
+    let are_certain = vectorized(
+        #[inline(always)]
+        || guess_bins(values, Spacing { first, scale, error }, edge_count, bins),
+    );
+    if !are_certain {
+        for (bin, &value) in bins.iter_mut().zip(values).filter(|(bin, _)| **bin < 0) {
+            let guess = !*bin as usize;
+            let is_right = value.is_nan() || (error < 0.5 && bounds[guess] <= value && value < bounds[guess + 1]);
+            *bin = if is_right { guess } else { edges.partition_point(|edge| *edge <= value) } as i64;
         }
-        // SAFETY: by the module's contract.
-        unsafe { operands[1].cast::<i64>().add(at).write(bin as i64) };
     }
+    let constant = bins[0];
+    bins[values.len()..].fill(constant);
     0
+}
+
+/// Most edges are evenly spaced. `(edge - first) * scale + 1` is within `error` of each edge's number, counted from 1.
+#[derive(Clone, Copy)]
+struct Spacing {
+    first: f64,
+    scale: f64,
+    error: f64,
+}
+
+/// The guess for a value near an edge is stored as its complement. Returns true if there is none.
+#[inline(always)]
+fn guess_bins(values: &[f64], spacing: Spacing, edge_count: i32, bins: &mut [i64]) -> bool {
+    let highest = f64::from(edge_count) + 0.5;
+    let mut signs = 0;
+    for (bin, &value) in bins.iter_mut().zip(values) {
+        let position = (value - spacing.first) * spacing.scale + 1.0;
+        let position = if position < highest { position } else { highest };
+        let position = if position > 0.5 { position } else { 0.5 };
+        // SAFETY: the position is a number whose whole part fits.
+        let guess = unsafe { position.to_int_unchecked::<i32>() };
+        let fraction = position - f64::from(guess);
+        let is_certain = (fraction > spacing.error) & (1.0 - fraction > spacing.error);
+        *bin = if is_certain { i64::from(guess) } else { !i64::from(guess) };
+        signs |= *bin;
+    }
+    signs >= 0
 }
 
 /// Takes the index of a bin as `i64`, and adds a weight of `f64` to it. Its output is booleans that are all false.
@@ -69,16 +100,17 @@ unsafe extern "C" fn starling_add_to_bins(
     // SAFETY: by the module's contract.
     unsafe {
         let (bins, _) = from_raw_parts_mut(table.items, table.len).as_chunks_mut::<2>();
+        let ([indices, weights, output], [index_stride, weight_stride, _]) = (*operands, *strides);
         for at in 0..*len as isize {
-            let index = operands[0].offset(at * strides[0]).cast::<i64>().read();
-            let weight = operands[1].offset(at * strides[1]).cast::<f64>().read();
+            let index = indices.offset(at * index_stride).cast::<i64>().read();
+            let weight = weights.offset(at * weight_stride).cast::<f64>().read();
             let Some([sum, error]) = bins.get_mut(index as usize) else { return FAILED };
             let next = *sum + weight;
             let taken = next - *sum;
             *error += (*sum - (next - taken)) + (weight - taken);
             *sum = next;
         }
-        operands[2].write_bytes(0, *len);
+        output.write_bytes(0, *len);
     }
     0
 }

@@ -11,7 +11,7 @@ from numpy.typing import DTypeLike
 from starling._blocks.decline import require
 from starling._blocks.engine import passes
 from starling._blocks.engine.lazy import Array, Block, DType, sample_of
-from starling._blocks.engine.passes import SUM, Fold, Groups
+from starling._blocks.engine.passes import MAX, MIN, SUM, Fold, Groups
 from starling._blocks.engine.steps import cast
 
 
@@ -37,6 +37,10 @@ def fold(
     only NaN is NaN."""
     dtype = block.dtype
     require(kind is not SUM or dtype.kind != "b", "a sum of booleans is a logical or")
+    if dtype.kind == "b" and kind in (MIN, MAX) and count_dtype is None and groups is None:
+        # Counting reads each element as one byte.
+        needed = 1 if kind is MAX else math.prod(block.shape[axis] for axis in axes)
+        return count_true(block, axes) >= needed, None
     wide = block if dtype.kind == "f" or dtype == np.uint64 else cast(block, np.int64)
     values = _allocate(block, axes, dtype, groups)
     counts = None if count_dtype is None else _allocate(block, axes, count_dtype, groups)

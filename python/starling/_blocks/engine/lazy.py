@@ -127,19 +127,19 @@ def _pack(item: object) -> object:
         return item
     narrow = narrow_of(item)
     assert type(narrow) is not Lazy, "a partial result has only lazy casts and copies"
-    axes = _axes_in_memory(narrow)
+    axes = axes_in_memory(narrow)
     # A partial result has no other slices, and every release can load one.
     return slice(narrow.transpose(axes), np.argsort(axes).tolist(), item.dtype)
 
 
-def _axes_in_memory(array: Array) -> list[int]:
+def axes_in_memory(array: Array) -> list[int]:
     """The slowest one first."""
     return sorted(range(array.ndim), key=lambda axis: -abs(array.strides[axis]))
 
 
 def zeros_for(block: Block) -> Array:
     """Zeros with the shape, the dtype and the order of axes of a block. They take no memory until they are changed."""
-    axes = _axes_in_memory(sample_of(block))
+    axes = axes_in_memory(sample_of(block))
     stored_shape = [block.shape[axis] for axis in axes]
     zeros: Array = np.zeros(stored_shape, block.dtype).transpose(np.argsort(axes).tolist())
     return zeros

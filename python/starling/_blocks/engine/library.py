@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import ctypes
 import functools
+from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 import numpy as np
+from numpy.typing import NDArray
 
-from starling._blocks.decline import Declined, is_dry_run
+from starling._blocks.decline import Declined, is_dry_run, require
 from starling._core import kernel_library
 from starling._dask_compat import block_functions
 
@@ -35,6 +37,24 @@ def load() -> ctypes.CDLL:
     if (library := _open(kernel_library.find_descriptor())) is None:
         raise Declined("this process has no kernels")
     return library
+
+
+def has_kernel(name: str) -> bool:
+    return is_dry_run() or hasattr(load(), f"starling_{name}")
+
+
+def find_kernel(name: str) -> Callable[..., int]:
+    """A function of the library that takes pointers and small integers. In a dry run, it does nothing."""
+    if is_dry_run():
+        return lambda *_: 0
+    require(has_kernel(name), "the node is of an earlier release, which lacks this kernel")
+    kernel: Callable[..., int] = getattr(load(), f"starling_{name}")
+    return kernel
+
+
+def pack(*words: int) -> ctypes.Array[ctypes.c_int64]:
+    """A structure of addresses and lengths."""
+    return (ctypes.c_int64 * len(words))(*words)
 
 
 @functools.cache
@@ -65,6 +85,14 @@ class Loop(NamedTuple):
     """The name in warnings of floating-point errors. `None` if NumPy reports none."""
     capsule: object
     """Owns what the addresses point to."""
+
+
+def own_loop(name: str, table: NDArray[np.float64]) -> Loop:
+    """One of those in `crates/pyhost/blocks/src/loops.rs`, with its contiguous table."""
+    kernel: Any = find_kernel(name)
+    address = None if is_dry_run() else ctypes.cast(kernel, ctypes.c_void_p).value
+    described = pack(table.ctypes.data, table.size)
+    return Loop((address or 0, 0, ctypes.addressof(described)), None, (described, table))
 
 
 @functools.cache

@@ -13,7 +13,7 @@ from numpy.lib.stride_tricks import sliding_window_view
 
 from starling._blocks.decline import is_dry_run, require, require_values
 from starling._blocks.engine import library
-from starling._blocks.engine.lazy import Array, Block, Lazy, LazyList, Operation, Partial, zeros_for
+from starling._blocks.engine.lazy import Array, Block, Lazy, LazyList, Operation, Partial, sample_of, zeros_for
 from starling._blocks.engine.library import TYPES
 from starling.errors import NativeError
 
@@ -74,6 +74,25 @@ def force(value: object) -> Any:
         store(value, result)
         value.set_array(result)
     return value.array
+
+
+def view_of(block: Block) -> Array:
+    """The block's elements in any layout, only for reading. A pending copy is not made."""
+    while type(block) is Lazy and block.operation is Operation.COPY and block.array is None:
+        block = block.inputs[0]
+    if type(block) is Lazy and block.operation is Operation.WINDOWS and block.array is None:
+        return view_windows(block)
+    return force(block)
+
+
+def try_force(block: Block) -> Array | None:
+    """`None` if one of the library's own loops refuses an element."""
+    if is_dry_run():
+        return zeros_for(block)
+    result: Array = np.empty_like(sample_of(block), shape=block.shape)
+    plan = _Plan(block)
+    status, _ = plan.run((), [0, plan.add_array(result)])
+    return result if status == 0 else None
 
 
 def view_windows(block: Lazy) -> Array:

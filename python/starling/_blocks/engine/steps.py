@@ -64,6 +64,12 @@ def apply(ufunc: Any, *arguments: object, warns_as: str | None = None) -> Lazy:
     return Lazy(Operation.LOOP, inputs, shape, sample, loop=loop, cost=_COSTS.get(ufunc.__name__, _OTHER_COST))
 
 
+def apply_own(loop: library.Loop, inputs: Sequence[Block], dtype: DTypeLike) -> Lazy:
+    """A step of the library. The inputs have its types, and the first one has the shape of the result."""
+    sample = np.zeros_like(sample_of(inputs[0]), dtype)
+    return Lazy(Operation.LOOP, inputs, inputs[0].shape, sample, loop=loop, cost=_OTHER_COST)
+
+
 def where(condition: object, chosen: object, other: object) -> Lazy:
     operands, shape, sample = _prepare(np.where, (condition, chosen, other))
     if moved := _below_windows(where, operands, sample):

@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+from starling._blocks.graph.direct_calls import direct_calls
 from starling._blocks.graph.purity import is_known_call, parts_of
 from starling._blocks.program import UNKNOWN_USES, Call
 from starling._dask_compat.flat_tasks import Kind, Structure
@@ -119,8 +120,7 @@ def compile_calls(structure: Structure, input_count: int, literals: Sequence[obj
     registers = {(Kind.INPUT, at): at for at in range(input_count)}
     registers |= {(Kind.LITERAL, at): input_count + at for at in range(len(literals))}
     instructions = []
-    for index in structure.call_order():
-        call, keywords = structure.calls[index]
+    for index, (call, keywords) in direct_calls(structure, literals).items():
         operands = list(map(structure.resolve, call))
         function, *given = (literals[at] for kind, at in operands if kind == Kind.LITERAL)
         is_known = is_known_call(function, len(operands) - len(keywords) - 1, keywords, given)

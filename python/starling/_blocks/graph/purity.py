@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from starling._dask_compat.block_functions import is_toolz
-from starling._dask_compat.known_functions import UFUNC, Access, record_of
+from starling._dask_compat.known_functions import UFUNC, Access, known_name, record_of, unwrap
 
 _CHANGING_KEYWORDS: Final = frozenset(("out", "overwrite_input"))
 
@@ -22,6 +22,7 @@ class Part(NamedTuple):
 
 def parts_of(function: Any) -> Iterator[Part]:
     """In the order of their calls."""
+    function = unwrap(function)
     if type(function) is functools.partial or is_toolz(function, "curry"):
         first, *later = parts_of(function.func)
         yield Part(first.function, (*first.args, *function.args), {**first.keywords, **(function.keywords or {})})
@@ -38,6 +39,8 @@ def is_known_call(function: object, count: int, keywords: Sequence[str], literal
     if not _CHANGING_KEYWORDS.isdisjoint(keywords) or not all(map(_is_known_value, literals)):
         return False
     first, *later = parts_of(function)
+    if "copy" in keywords and _may_work_in_place(first.function):
+        return False
     record = record_of(first.function)
     if record is None:
         return _is_known_value(function)
@@ -70,7 +73,14 @@ def _is_known_function(function: object) -> bool:
     return record is not None and not record.changes_arguments and record.access is not Access.WRITES
 
 
+def _may_work_in_place(function: object) -> bool:
+    """With `copy=False`, as `nan_to_num` does."""
+    return known_name(function) != "dask:astype"
+
+
 def _has_known_arguments(part: Part) -> bool:
+    if part.keywords.get("copy", True) is not True and _may_work_in_place(part.function):
+        return False
     return _CHANGING_KEYWORDS.isdisjoint(part.keywords) and _is_known_value((*part.args, *part.keywords.values()))
 
 

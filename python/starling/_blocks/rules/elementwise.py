@@ -7,10 +7,10 @@ from typing import Any, Final
 
 import numpy as np
 
-from starling._blocks.decline import require
-from starling._blocks.engine import steps
-from starling._blocks.engine.lazy import Array, Block, Lazy, Operation, as_block, sample_of
-from starling._blocks.engine.passes import force
+from starling._blocks.decline import require, require_values
+from starling._blocks.engine import library, steps
+from starling._blocks.engine.lazy import Array, Block, DType, Lazy, Operation, as_block, sample_of
+from starling._blocks.engine.passes import force, try_force
 from starling._blocks.rules.declaring import Original, example, pure
 from starling._dask_compat import block_functions
 from starling._dask_compat.known_functions import Example, Role, Rule
@@ -37,6 +37,7 @@ OPERATORS: Final[dict[str, np.ufunc]] = {
     "truediv": np.divide,
     "xor": np.bitwise_xor,
 }
+_VARYING_EXPONENT: Final = "the exponent is not a constant"
 
 
 def ufunc(original: np.ufunc, *arguments: object) -> Block:
@@ -45,7 +46,7 @@ def ufunc(original: np.ufunc, *arguments: object) -> Block:
     if original is np.power:
         # Its loop has other formulas for an exponent that is repeated, and raises an exception for a negative integer.
         exponent = result.inputs[1]
-        require(exponent.ndim == 0, "the exponent is not a constant")
+        require(exponent.ndim == 0, _VARYING_EXPONENT)
         require(result.dtype.kind == "f" or force(exponent) >= 0, "the exponent is negative")
     return result
 
@@ -54,12 +55,27 @@ def operator(original: Original, *arguments: object) -> Block:
     return steps.apply(OPERATORS[original.__name__], *arguments)
 
 
-def power(_: Original, base: object, exponent: Any) -> Block:
-    """For some exponents the operator calls other ufuncs, and which ones differs between releases."""
-    if type(exponent) is int and exponent == 2 and as_block(base).dtype.kind != "b":
-        return steps.apply(np.square, base)
-    require(np.ndim(exponent) == 0 and exponent not in (-1, 0, 0.5, 1, 2), "the exponent is a special case")
-    return ufunc(np.power, base, exponent)
+def power(_: Original, base: object, exponent: object) -> Block:
+    require(isinstance(exponent, (int, float, np.number, np.ndarray)) and np.ndim(exponent) == 0, _VARYING_EXPONENT)
+    # For some exponents the operator calls other ufuncs, and which ones differs between releases.
+    probe: Any = np.ones(1, as_block(base).dtype).view(_UfuncProbe)
+    chosen = probe**exponent
+    if chosen is np.power:
+        return ufunc(np.power, base, exponent)
+    require(chosen in (np.positive, np.reciprocal, np.sqrt, np.square), "the exponent is a special case")
+    return steps.apply(chosen, base)
+
+
+class _UfuncProbe(np.ndarray[Any, Any]):
+    """An operator on it returns the ufunc that it would call, unless it has first made a copy to work in."""
+
+    def __array_ufunc__(self, ufunc: np.ufunc, method: str, *operands: object, **options: object) -> np.ufunc | None:
+        return None if options else ufunc
+
+
+def round_to_whole(_: Original, block: object, decimals: int = 0) -> Block:
+    require(decimals == 0 and as_block(block).dtype.kind == "f", "it does not round floats to whole numbers")
+    return steps.apply(np.rint, block)
 
 
 def sqrt(_: Original, block: object) -> Block:
@@ -81,9 +97,22 @@ def clip(_: Original, block: object, lowest: Any, highest: Any) -> Block:
 
 def astype(_: Original, block: object, astype_dtype: Any, copy: bool = True) -> Block:
     block = as_block(block)
+    if block.dtype.kind == "f" and np.dtype(astype_dtype).kind in "iu":
+        return _truncate(block, np.dtype(astype_dtype))
     if (result := steps.cast(block, astype_dtype)) is not block or not copy:
         return result
     return Lazy(Operation.COPY, (block,), block.shape, sample_of(block).copy("K"), cost=0)
+
+
+def _truncate(block: Block, dtype: DType) -> Array:
+    """This cast is not lazy, since what NumPy gives for a float that does not fit depends on the machine."""
+    require(type(block) is Lazy, "no step is pending, so NumPy is as fast")
+    limits = np.iinfo(dtype)
+    loop = library.own_loop("truncate", np.array([limits.min - 1.0, limits.max + 1.0]))
+    result = try_force(steps.cast(steps.apply_own(loop, [steps.cast(block, float)], np.int32), dtype))
+    require_values(result is not None, "a value does not fit the dtype, or int32")
+    assert result is not None
+    return result
 
 
 def _operands_example(function: np.ufunc, block: Array) -> Example:
@@ -105,8 +134,7 @@ _elementwise("numpy", "clip", Rule(clip, lambda _, block: example(block, 0.5, 2)
 _elementwise("numpy", "ufunc", Rule(ufunc, _operands_example, broadcasts=True))
 _elementwise("numpy", "where", Rule(where, lambda _, block: example(block > 1, block, np.nan)), positional_max=3)
 
-for _name in "around", "imag", "real", "round":
+for _name in "around", "round":
+    _elementwise("numpy", _name, Rule(round_to_whole, lambda _, block: example(block)))
+for _name in "imag", "real":
     pure("numpy", _name)
-# These call the function among their arguments.
-pure("dask.array.core", "_enforce_dtype")
-pure("dask.array.core", "_pass_extra_kwargs")

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from starling._blocks.decline import Declined, require, require_values
+from starling._blocks.decline import Declined, require
 from starling._blocks.engine import steps
 from starling._blocks.engine.folds import count_dtype_for, fold
 from starling._blocks.engine.lazy import (
@@ -32,12 +32,17 @@ from starling._blocks.engine.lazy import (
 )
 from starling._blocks.engine.passes import MAX, MIN, SUM, Groups, force
 from starling._blocks.rules.declaring import Original, example, pure
+from starling._blocks.rules.group_statistics import combine_variances, group_quantiles
 from starling._blocks.rules.partials import Stack, keep_lazy
 from starling._dask_compat import block_functions
 from starling._dask_compat.block_functions import helper_of, with_helpers
 from starling._dask_compat.known_functions import Example, Role, Rounding, Rule, find_function, known_name
+from starling._dask_compat.releases import version_of
 
-_FOLDS: Final = dict.fromkeys(("len", "sum", "mean", "var", "std"), SUM) | {"min": MIN, "max": MAX}
+_EXTREMES: Final = {"min": MIN, "max": MAX, "all": MIN, "any": MAX}
+_FOLDS: Final = dict.fromkeys(("len", "sum", "mean", "var", "std"), SUM) | _EXTREMES
+_QUANTILES: Final = ("median", "quantile")
+_VARIANCES: Final = ("flox:var_chunk", "flox:blockwise_or_numpy_var")
 _ENGINES: Final = ("flox", "numbagg", "numpy")
 _CODES_MIN: Final = 4096
 
@@ -47,12 +52,10 @@ def _check_aggregations(func: Any) -> list[Any]:
     functions = [func] if isinstance(func, str) or callable(func) else list(func)
     for function in functions:
         if isinstance(function, str):
-            require(function.removeprefix("nan") in _FOLDS and function != "len", f"the aggregation is {function}")
+            is_known = function.removeprefix("nan") in (*_FOLDS, *_QUANTILES) and function != "len"
+            require(is_known, f"the aggregation is {function}")
         else:
-            require(
-                known_name(getattr(function, "func", function)) == "flox:var_chunk",
-                "the aggregation is not one of flox",
-            )
+            require(known_name(getattr(function, "func", function)) in _VARIANCES, "the aggregation is not one of flox")
     return functions
 
 
@@ -73,7 +76,9 @@ def chunk_reduce(
     require(type(labels) is np.ndarray and np.size(options["axis"]) == labels.ndim, "the labels have further axes")
     replaced = tuple(map(aggregator.replace, functions))
     block = as_block(block)
-    require(block.dtype.kind == "f" or block.dtype == np.int64, "flox's engines differ for small integers")
+    if block.dtype.kind != "f" and block.dtype != np.int64:
+        require(block.dtype != np.uint64, "flox's engines differ for uint64")
+        require(engine != "numbagg" or version_of("numbagg") >= (0, 10), "numbagg may sum in the small dtype")
     factorize = helper_of(original, "factorize_")
     copy = with_helpers(
         original,
@@ -137,10 +142,16 @@ def reduce_blockwise(original: Original, block: object, labels: Any, **options: 
 
 
 def simple_combine(original: Original, partials: Any, agg: Any, *args: Any, **options: Any) -> Any:
-    def stack(nested: Any, key1: Any, key2: Any, axis: Any) -> Stack:
+    require(all(map(known_name, agg.simple_combine)), "the partial results are combined in another way")
+
+    def stack(nested: Any, key1: Any, key2: Any, axis: Any) -> Any:
         def pick(item: Any) -> Any:
             return list(map(pick, item)) if isinstance(item, list) else item[key1][key2]
 
+        if known_name(agg.simple_combine[key2]) == "flox:_var_combine":
+            require(len(axis) == 1 and isinstance(nested, list), "the variances are combined along several axes")
+            # flox's function then finds nothing left to combine.
+            return combine_variances(pick(nested))
         if not options.get("is_aggregate"):
             return _GroupStack(pick(nested), axis, keep_lazy)
         return _GroupStack(pick(nested), axis, _keep_narrow if key2 and _takes_narrow_counts(agg) else force)
@@ -213,7 +224,11 @@ class _Aggregator:
         if isinstance(function, str):
             return function
         inner, keywords = getattr(function, "func", function), getattr(function, "keywords", {})
-        self.variances.append(functools.partial(with_helpers(inner, generic_aggregate=self.aggregate), **keywords))
+        if known_name(inner) == "flox:var_chunk":
+            copy = with_helpers(inner, generic_aggregate=self.aggregate)
+        else:
+            copy = with_helpers(inner, var_chunk=self.replace(helper_of(inner, "var_chunk")))
+        self.variances.append(functools.partial(copy, **keywords))
         return self.variances[-1]
 
     def variance_helpers(self, original: Original) -> dict[str, Original]:
@@ -235,6 +250,7 @@ class _Aggregator:
         fill_value: Any,
         dtype: Any,
         ddof: int = 0,
+        q: Any = 0.5,
     ) -> Any:
         block = array.block if type(array) is _Operand else as_block(array)
         require(
@@ -242,8 +258,17 @@ class _Aggregator:
         )
         require(np.isscalar(fill_value) and dtype is not None, "the aggregation has no fill value or dtype")
         name, skips_nan, dtype = func.removeprefix("nan"), func.startswith("nan"), np.dtype(dtype)
-        require(name in ("len", "sum", "min", "max") or dtype.kind == "f", "the result is not of floats")
+        if name in ("all", "any"):
+            require(block.dtype.kind == dtype.kind == "b", "the block is not of booleans")
+        else:
+            require(name in ("len", "sum", "min", "max") or dtype.kind == "f", "the result is not of floats")
+        if name != "len" and block.dtype.kind != "f" and block.dtype != np.int64:
+            require(np.can_cast(block.dtype, dtype), "flox's engines differ for a smaller dtype")
+            require(name != "sum" or dtype.kind == "f" or dtype.itemsize == 8, "flox's engines differ if a sum wraps")
         groups, axes = Groups(codes, size), (block.ndim - 1,)
+        if name in _QUANTILES:
+            require(engine == "flox", f"flox uses the engine {engine}")
+            return group_quantiles(block, groups, q, skips_nan, fill_value, dtype)
         if name == "len" and self._counted[0] is array:
             result = self._counted[1]
         else:
@@ -255,12 +280,20 @@ class _Aggregator:
             elif name == "len":
                 result = counts
             elif name != "sum" and skips_nan and result.dtype.kind == "f" and engine != "numbagg":
-                require_values(not np.isnan(result).any(), "flox's engines differ for groups of NaN")
+                np.copyto(result, fill_value, where=_lacks_extreme(result, name, engine))
         result = result[..., 0, :].astype(dtype, copy=False)
         if fill_value != 0 or name not in ("len", "sum"):
             result = result.copy("K") if name == "len" else result
             result[..., _count_members(groups) == 0] = fill_value
         return result
+
+
+def _lacks_extreme(extremes: Array, name: str, engine: str) -> Array:
+    """True for the groups of only NaN, as over land. flox's own engine takes an infinity as the sign of those."""
+    is_missing: Array = np.isnan(extremes)
+    if engine == "flox":
+        is_missing |= extremes == (-np.inf if name == "max" else np.inf)
+    return is_missing
 
 
 def _finish_moment(

@@ -132,5 +132,3 @@ _combining("dask.array.reductions", "mean_agg", _mean_rule(mean_agg))
 _combining("dask.array.reductions", "mean_combine", _mean_rule(mean_combine))
 _combining("dask.array.reductions", "moment_agg")
 _combining("dask.array.reductions", "moment_combine")
-for _name in "arg_agg", "arg_combine", "nanarg_agg":
-    pure("dask.array.reductions", _name)

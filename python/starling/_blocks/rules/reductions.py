@@ -1,11 +1,12 @@
 """Rules for the first step of Dask's reductions. Each takes a block with its pending steps, and makes one pass, or two
-for variances and the positions of extremes. The results have the form that Dask's next step expects."""
+for variances. The results have the form that Dask's next step expects."""
 
 from __future__ import annotations
 
 import functools
 import math
 import string
+import warnings
 from typing import Any, Final
 
 import numpy as np
@@ -13,14 +14,12 @@ import numpy as np
 from starling._blocks.decline import require, require_values
 from starling._blocks.engine import lazy, steps
 from starling._blocks.engine.folds import axes_of, count_dtype_for, count_true, fold
-from starling._blocks.engine.lazy import Array, Block, Partial, as_block, sample_of
+from starling._blocks.engine.lazy import Array, Block, Lazy, Operation, Partial, as_block, sample_of
 from starling._blocks.engine.passes import MAX, MIN, SUM, Fold, force
 from starling._blocks.rules.declaring import Original, example, pure
 from starling._dask_compat.known_functions import Example, Rounding, Rule, find_function, known_name
 
 _PRODUCT: Final = Fold(4)
-_COLUMNS_MIN: Final = 256
-"""A cumulative sum adds whole slices if they have so many elements."""
 
 
 def reduce(
@@ -44,6 +43,10 @@ def reduce(
     elif keepdims and block.dtype == result_dtype and original is np.sum and all(block.shape[at] == 1 for at in axes):
         # As after `einsum`. NumPy adds each element to 0, which changes the sign of -0.0.
         return steps.apply(np.add, block, block.dtype.type(0), warns_as="reduce")
+    elif keepdims and kind in (MIN, MAX) and all(block.shape[at] == 1 for at in axes):
+        # As after `isin`, or for blocks of one time step.
+        values = steps.cast(block, result_dtype)
+        return Lazy(Operation.COPY, (values,), values.shape, sample_of(values).copy("K"), cost=0)
     else:
         result, _ = fold(steps.cast(block, result_dtype), axes, kind, skips_nan)
     return lazy.widen(result if keepdims else result.squeeze(axes), result_dtype)
@@ -57,6 +60,30 @@ def product(original: Original, block: object, axis: Any = None, *, keepdims: bo
     result = force(reduce(_PRODUCT, False, original, block, axis, keepdims=keepdims, **dtype))
     if result.dtype.kind == "f":
         require_values(not np.isinf(result).any(), "a partial product may be zero or infinite")
+    return result
+
+
+def mean(original: Original, block: object, axis: Any = None, *, keepdims: bool = False) -> Array:
+    """Dask has other functions for its means. This one serves `coarsen` and the formulas of other libraries."""
+    block = as_block(block)
+    axes = axes_of(block, axis)
+    require(keepdims or len(axes) < block.ndim, "the result is a scalar")
+    values = block if block.dtype.kind == "f" else steps.cast(block, float)
+    skips_nan = original is np.nanmean
+    sums, counts = fold(values, axes, SUM, skips_nan, np.int64 if skips_nan else None)
+    if not skips_nan:
+        counts = math.prod(block.shape[at] for at in axes)
+    elif not counts.all():
+        warnings.warn("Mean of empty slice", RuntimeWarning, stacklevel=2)
+    with np.errstate(invalid="ignore"):
+        sums /= counts
+    return sums if keepdims else sums.squeeze(axes)
+
+
+def extreme_of_numbers(original: Original, block: object, axis: Any = None, *, keepdims: bool = False) -> Array:
+    result = force(reduce(MAX if original is np.nanmax else MIN, True, original, block, axis, keepdims=keepdims))
+    if np.isnan(result).any():
+        warnings.warn("All-NaN slice encountered", RuntimeWarning, stacklevel=2)
     return result
 
 
@@ -110,28 +137,6 @@ def _sum_and_count(
     return total, count if skips_nan else np.broadcast_to(length, total.shape)
 
 
-def arg_chunk(original: Original, extreme: Original, position: Original, block: object, axis: Any, offset: Any) -> Any:
-    """The position is the least index at which the block has its extreme."""
-    block = as_block(block)
-    require(len(axis) == 1 < block.ndim, "the position is one in the whole array")
-    names = known_name(extreme), known_name(position)
-    kind = MAX if "max" in str(names[0]) else MIN
-    word = "max" if kind is MAX else "min"
-    skips_nan = names == (f"numpy:nan{word}", f"dask:_nanarg{word}")
-    require(skips_nan or names == (f"numpy:{word}", f"numpy:arg{word}"), "the reduction has other functions")
-    (at,) = axes = axes_of(block, tuple(axis))
-    values, _ = fold(block, axes, kind, skips_nan)
-    # NumPy takes NaN for an infinity here, and warns of slices that have nothing else.
-    if skips_nan:
-        require_values(np.isfinite(values).all(), "an extreme is not finite")
-    is_extreme = steps.apply(np.equal, block, values)
-    if np.isnan(values).any():
-        is_extreme = steps.apply(np.logical_or, is_extreme, steps.apply(np.isnan, block))
-    indices = np.arange(block.shape[at]).reshape((-1,) + (1,) * (block.ndim - at - 1))
-    positions, _ = fold(steps.where(is_extreme, indices, block.shape[at]), axes, MIN, False)
-    return original(lambda *_, **__: values, lambda *_, **__: positions, block, axis, offset)
-
-
 def einsum(
     _: Original,
     first: object,
@@ -158,29 +163,6 @@ def einsum(
     total = fold(steps.apply(np.multiply, *aligned, warns_as=""), axes, SUM, False)[0]
     result = total.transpose([*map(every.index, kept), *axes])
     return result.reshape(result.shape[: len(kept)] + (1,) * ncontract_inds)
-
-
-def cumsum(original: Original, block: object, axis: int, dtype: Any = None) -> Any:
-    """Adds one slice after another, which keeps NumPy's bits. NumPy itself walks along the axis for each element."""
-    block = as_block(block)
-    require(type(axis) is int and block.size >= _COLUMNS_MIN * block.shape[axis], "the axis is too long")
-    sample = original(np.zeros_like(sample_of(block)), axis=axis, dtype=dtype)
-    require(sample.strides[axis] == max(sample.strides), "the axis is not the slowest one")
-    if original is np.nancumsum and block.dtype.kind == "f":
-        block = steps.where(steps.apply(np.isnan, block), 0, block)
-    source = np.moveaxis(force(steps.cast(block, sample.dtype)), axis, 0)
-    result = np.empty_like(sample, shape=block.shape)
-    target = np.moveaxis(result, axis, 0)
-    target[0] = source[0]
-    is_finite = True
-    try:
-        with np.errstate(over="raise", invalid="raise"):
-            for at in range(1, len(target)):
-                np.add(target[at - 1], source[at], out=target[at])
-    except FloatingPointError:
-        is_finite = False
-    require_values(is_finite, "the sum is not finite")
-    return result
 
 
 def _fold_example(_: Original, block: Array) -> Example:
@@ -219,9 +201,11 @@ pure("numpy", "sum", _fold_rule(SUM, np.add))
 pure("numpy", "nansum", _fold_rule(SUM, None, skips_nan=True))
 pure("numpy", "prod", Rule(product, _fold_example, rounding=Rounding.PRODUCT, reduces_by=np.multiply))
 pure("numpy", "nanprod", Rule(product, _fold_example, rounding=Rounding.PRODUCT))
-for _name in "cumsum", "nancumsum":
-    pure("numpy", _name, Rule(cumsum, lambda _, block: example(np.tile(block, 9), 0)))
-for _name in "argmax", "argmin", "cumprod", "nancumprod", "nanmax", "nanmin":
+for _name in "mean", "nanmean":
+    pure("numpy", _name, Rule(mean, _fold_example, rounding=Rounding.REDUCTION))
+for _name in "nanmax", "nanmin":
+    pure("numpy", _name, Rule(extreme_of_numbers, _fold_example))
+for _name in "cumprod", "nancumprod":
     pure("numpy", _name)
 
 _DASK: Final = "dask.array.reductions"
@@ -229,9 +213,8 @@ pure(_DASK, "chunk_max", _fold_rule(MAX, np.maximum))
 pure(_DASK, "chunk_min", _fold_rule(MIN, np.minimum))
 pure(_DASK, "_nanmax_skip", _fold_rule(MAX, np.fmax, skips_nan=True))
 pure(_DASK, "_nanmin_skip", _fold_rule(MIN, np.fmin, skips_nan=True))
-pure(_DASK, "arg_chunk", Rule(arg_chunk, lambda _, block: example(np.max, np.argmax, block, (1,), 10)))
 pure(_DASK, "mean_chunk", Rule(mean_chunk, _skipping_example, rounding=Rounding.REDUCTION))
 pure(_DASK, "moment_chunk", Rule(moment_chunk, _skipping_example, rounding=Rounding.REDUCTION))
-for _name in "_nanargmax", "_nanargmin", "nannumel", "numel":
+for _name in "nannumel", "numel":
     pure(_DASK, _name)
 pure("dask.array.einsumfuncs", "chunk_einsum", Rule(einsum, _weighting_example, rounding=Rounding.WEIGHTED_SUM))

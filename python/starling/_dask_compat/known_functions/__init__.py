@@ -26,6 +26,7 @@ from starling._dask_compat.known_functions.registry import (
     register,
     register_with_numpy,
 )
+from starling._dask_compat.known_functions.wrappers import unwrap
 
 __all__ = [
     "UFUNC",
@@ -46,4 +47,5 @@ __all__ = [
     "record_of",
     "register",
     "register_with_numpy",
+    "unwrap",
 ]

@@ -15,8 +15,8 @@ def _register(*names: str, module: str | None = None) -> None:
 
 
 # Any task.
+register(KnownFunction("dask:Dict.constructor", changes_arguments=False))
 _register(
-    "dask:Dict.constructor",
     "dask:ProhibitReuse._identity",
     "dask:apply",
     "dask:identity",

@@ -61,7 +61,8 @@ class KnownFunction:
     modules: tuple[str, ...] = ()
     """Where releases define it. If empty, any module of the package may."""
     changes_arguments: bool = True
-    """False if it is known to change no array, given no `out` or `overwrite_input`. A store does not count."""
+    """False if it is known to change no array, given no `out`, `overwrite_input` or `copy=False`. A store does not
+    count."""
     positional_max: int | None = None
     """A further positional argument may be an output."""
     access: Access = Access.NONE
@@ -101,6 +102,10 @@ class Rounding(enum.Enum):
     """It multiplies the elements of a block in another order."""
     WEIGHTED_SUM = enum.auto()
     """It sums the products of its arrays in another order."""
+    HISTOGRAM = enum.auto()
+    """It sums weights, which are its last argument, in another order."""
+    FORMULA = enum.auto()
+    """It computes a formula of its arrays, whose sums have another order."""
     FIT = enum.auto()
     """It solves a problem of least squares, which its arrays state, by another method."""
 

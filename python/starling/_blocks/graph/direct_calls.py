@@ -1,0 +1,39 @@
+"""Turns `apply(function, [arguments], {})` into a direct call, so that the function's record and rule apply."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from starling._dask_compat.flat_tasks import Call, Kind, Operand, Structure
+from starling._dask_compat.known_functions import known_name
+
+_CONTAINERS: Final = ("dask:NestedContainer.to_container", "dask:_identity_cast")
+
+
+def direct_calls(structure: Structure, literals: Sequence[object]) -> dict[int, Call]:
+    """The calls of a task by their indices, in the order of their runs."""
+    calls = {index: structure.calls[index] for index in structure.call_order()}
+    for index, (operands, keywords) in list(calls.items()):
+        if len(operands) != 4 or keywords or known_name(literals[operands[0][1]]) != "dask:apply":
+            continue
+        _, function, args, kwargs = operands
+        items = _items_of(args, structure, literals)
+        if function[0] != Kind.LITERAL or items is None or _items_of(kwargs, structure, literals) != ():
+            continue
+        constructor = structure.calls[args[1]][0][-1]
+        if literals[constructor[1]] is list:
+            calls[index] = (function, *items), ()
+            # A nested call has no other user.
+            del calls[args[1]], calls[kwargs[1]]
+    return calls
+
+
+def _items_of(operand: Operand, structure: Structure, literals: Sequence[object]) -> tuple[Operand, ...] | None:
+    """`None` unless the operand is a nested call that builds a container, whose only keyword is its constructor."""
+    kind, index = operand
+    if kind != Kind.CALL:
+        return None
+    operands, keywords = structure.calls[index]
+    is_container = known_name(literals[operands[0][1]]) in _CONTAINERS and len(keywords) == 1
+    return operands[1:-1] if is_container else None
