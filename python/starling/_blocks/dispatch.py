@@ -6,6 +6,7 @@ import functools
 import itertools
 import logging
 import math
+import types
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -28,14 +29,21 @@ from starling.errors import FutureCancelledError, NativeError
 NO_RULE: Final = "it has no native form"
 UNKNOWN_CALL: Final = "Starling does not know the function, or one of its arguments"
 
+_DEFERRING_FACTOR: Final = 4
+"""A step becomes lazy only for a block that is so many times the least size. Describing it to a pass takes as long as
+NumPy needs to compute a smaller one."""
+_PLAIN_FUNCTIONS: Final = (types.FunctionType, types.BuiltinFunctionType, np.ufunc, type(np.sum))
 _logger: Final = logging.getLogger("starling.blocks")
 _logged_failures: Final[set[str]] = set()
 """The functions of which this process has warned."""
+_kind_of: Final = functools.lru_cache(1024)(CallKind)
 
 
 class Dispatcher:
     def __init__(self, size_min: int, compares: bool) -> None:
         self._size_min = size_min
+        # The size 1 asks for rules at any size.
+        self._deferred_size_min = size_min * _DEFERRING_FACTOR if size_min > 1 else size_min
         self._compares = compares
         self.counts: Counter[CallKind] = Counter()
 
@@ -46,7 +54,9 @@ class Dispatcher:
             args = [*function.args, *args]
             kwargs = {**function.keywords, **kwargs}
             function = unwrap(function.func)
-        record = COMPOSED if reduces_concatenation(function) else record_of(function)
+        record = record_of(function)
+        if record is None and reduces_concatenation(function):
+            record = COMPOSED
         try:
             result = self._offer(record, function, args, kwargs)
         except StoreFailed as failure:
@@ -84,7 +94,7 @@ class Dispatcher:
             raise Declined(NO_RULE)
         rule = record.rule
         require(rule.is_for_any_size or self._is_large(rule, args), "the block is small, or not a plain NumPy array")
-        require(can_report_errors(), "numpy.errstate asks for more than warnings")
+        require(record.role is Role.COLLECTS or can_report_errors(), "numpy.errstate asks for more than warnings")
         # Each task has its own composition, and all share the check.
         checks.require_checked(record, function.first.func if record is COMPOSED else function)
         try:
@@ -113,14 +123,15 @@ class Dispatcher:
         return block if type(block) is Lazy or is_dry_run() else np.asarray(block)
 
     def _call_original(self, function: Original, args: Sequence[object], kwargs: Mapping[str, object]) -> object:
-        original = _with_computed_arguments(function, args, kwargs)
-        return function(*original.args, **original.kwargs)
+        if kwargs:
+            kwargs = {name: force(value) for name, value in kwargs.items()}
+        return function(*map(force, args), **kwargs)
 
     def _count(self, record: KnownFunction | None, function: Original, outcome: Outcome, reason: str) -> None:
         if record is not None and record.role is Role.COLLECTS and outcome != "failed":
             return
         label = label_of(function)
-        self.counts[CallKind(label, outcome, reason)] += 1
+        self.counts[_kind_of(label, outcome, reason)] += 1
         if outcome == "failed" and label not in _logged_failures:
             _logged_failures.add(label)
             _logger.warning("the native form of %s has failed, so the original ran: %r", label, reason)
@@ -129,23 +140,33 @@ class Dispatcher:
 
     def _is_large(self, rule: Rule, args: Sequence[object]) -> bool:
         """True if an argument is large, or the outer product of two. Of partial results, it looks at the first one."""
+        size_min = self._deferred_size_min if rule.only_defers else self._size_min
+        shapes = set()
         for value in args:
-            while isinstance(value, (list, tuple, dict)) and value:
-                value = list(value.values())[-1] if isinstance(value, dict) else value[0]
-            if type(value).__name__ == "MultiArray":
-                # The parts of flox's variance.
-                value = vars(value)["arrays"][0]
-            if type(value) is Lazy or (type(value) is np.ndarray and value.size >= self._size_min):
+            if isinstance(value, (list, tuple, dict)):
+                value = _first_item(value)
+            if type(value) is Lazy:
                 return True
-        if not rule.broadcasts:
+            if type(value) is np.ndarray:
+                if value.size >= size_min:
+                    return True
+                shapes.add(value.shape[::-1])
+        if not rule.broadcasts or len(shapes) != 2:
             return False
-        reversed_shapes = [value.shape[::-1] for value in args if type(value) is np.ndarray]
-        lengths = itertools.zip_longest(*reversed_shapes, fillvalue=1)
-        return len(reversed_shapes) == 2 and bool(math.prod(map(max, lengths)) >= self._size_min)
+        return bool(math.prod(map(max, itertools.zip_longest(*shapes, fillvalue=1))) >= size_min)
+
+
+def _first_item(value: Any) -> object:
+    while isinstance(value, (list, tuple, dict)) and value:
+        value = list(value.values())[-1] if isinstance(value, dict) else value[0]
+    # That class has the parts of flox's variance.
+    return value.arrays[0] if type(value).__name__ == "MultiArray" else value
 
 
 def label_of(function: Any) -> str:
     """The name of a function in reports. A composition has that of its last part."""
+    if type(function) in _PLAIN_FUNCTIONS:
+        return str(function.__name__).lstrip("_")
     if type(function) is functools.partial:
         return label_of(function.func)
     if is_toolz(function, "Compose"):

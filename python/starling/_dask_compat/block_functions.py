@@ -24,7 +24,6 @@ VERSIONS: Final[dict[str, tuple[Version, Version]]] = {
     "xclim": ((1,), (2,)),
     "xgcm": ((0, 10), (1,)),
     "xhistogram": ((0, 3, 2), (1,)),
-    "xskillscore": ((0, 0, 29), (1,)),
     "zarr": ((3, 1), (4,)),
 }
 """The first known release of each package, and the first one that is not."""

@@ -130,7 +130,9 @@ def records_with_rules():
 
 
 def needs_libraries(record):
-    return record.package in ("flox", "numbagg") or record.access is Access.WRITES
+    is_optional = record.package in ("flox", "numbagg", "xclim", "xgcm", "xhistogram", "xskillscore")
+    calls_numbagg = record.name in ("dask:_numbagg_nanquantile", "xarray:_dtype_push", "xarray:_push")
+    return is_optional or calls_numbagg or record.access is Access.WRITES
 
 
 def assert_rule_is_checked(record):
@@ -160,8 +162,11 @@ def _spoil(value):
         return type(value)(map(_spoil, value))
     if isinstance(value, dict):
         return type(value)({name: _spoil(item) for name, item in value.items()})
-    is_block = isinstance(value, np.ndarray) and value.ndim > 1
-    return np.roll(value, 1) if is_block else value
+    is_block = isinstance(value, np.ndarray) and (value.ndim > 1 or value.size > 50)
+    if not is_block:
+        return value
+    # The order of the elements does not affect a histogram.
+    return np.roll(value / 2 if value.dtype.kind == "f" else value, 1)
 
 
 def parse_explanation(text):

@@ -351,7 +351,7 @@ def test_windows_of_large_slices_are_folded_in_their_own_order():
 
 
 def test_an_outer_product_of_small_blocks_is_not_stored():
-    column, row, interpret = np.arange(40.0)[:, None], np.arange(30), Dispatcher(1000, False).call
+    column, row, interpret = np.arange(40.0)[:, None], np.arange(30), Dispatcher(250, False).call
     assert type(interpret(operator.mul, [column[:30], row], {})) is np.ndarray
     product = interpret(operator.mul, [column, row], {})
     assert type(product) is not np.ndarray

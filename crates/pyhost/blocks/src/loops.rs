@@ -50,8 +50,12 @@ unsafe extern "C" fn starling_find_bins(
     if !are_certain {
         for (bin, &value) in bins.iter_mut().zip(values).filter(|(bin, _)| **bin < 0) {
             let guess = !*bin as usize;
-            let is_right = value.is_nan() || (error < 0.5 && bounds[guess] <= value && value < bounds[guess + 1]);
-            *bin = if is_right { guess } else { edges.partition_point(|edge| *edge <= value) } as i64;
+            let found = if error < 0.5 || value.is_nan() {
+                guess + usize::from(bounds[guess + 1] <= value) - usize::from(value < bounds[guess])
+            } else {
+                edges.partition_point(|edge| *edge <= value)
+            };
+            *bin = found as i64;
         }
     }
     let constant = bins[0];

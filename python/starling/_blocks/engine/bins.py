@@ -34,6 +34,11 @@ def find_bins(block: Block, edges: object, closed: Literal["left", "right", "his
     return steps.apply_own(loop, [steps.cast(block, float)], np.int64)
 
 
+def are_even(edges: Array) -> bool:
+    """True if the bins need no search."""
+    return len(edges) > 1 and _measure_spacing(np.asarray(edges, float))[-1] < 0.5
+
+
 def _measure_spacing(edges: Array) -> list[float]:
     """The library's `Spacing`. Its error is NaN for infinite edges, and then no guess counts."""
     with np.errstate(all="ignore"):

@@ -38,6 +38,9 @@ def fold(
     dtype = block.dtype
     require(kind is not SUM or dtype.kind != "b", "a sum of booleans is a logical or")
     if dtype.kind == "b" and kind in (MIN, MAX) and count_dtype is None and groups is None:
+        if type(block) is np.ndarray:
+            # NumPy stops at the first element that decides.
+            return (np.logical_or if kind is MAX else np.logical_and).reduce(block, axes, keepdims=True), None
         # Counting reads each element as one byte.
         needed = 1 if kind is MAX else math.prod(block.shape[axis] for axis in axes)
         return count_true(block, axes) >= needed, None

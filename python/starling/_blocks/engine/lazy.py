@@ -64,7 +64,7 @@ class Lazy:
         """Set for `Operation.WINDOWS`."""
         self.sample = sample
         """What the original function gives for the first two elements along each axis. It has the block's dtype, and
-        its order of axes in memory."""
+        its order of axes in memory. Blocks share samples, so the elements mean nothing."""
         self.cost: int = cost
         """The time of computing it, in additions."""
         self.held: dict[int, int] = {}

@@ -176,7 +176,9 @@ class _Plan:
         self._add_step(block)
 
     def add_array(self, data: Array) -> int:
-        strides = [stride if length > 1 else 0 for length, stride in zip(data.shape, data.strides, strict=True)]
+        strides: Sequence[int] = data.strides
+        if 1 in data.shape:
+            strides = [stride if length > 1 else 0 for length, stride in zip(data.shape, strides, strict=True)]
         self._arrays += data.ctypes.data, data.itemsize, *[0] * (len(self._shape) - data.ndim), *strides
         self._array_count += 1
         self._alive.append(data)

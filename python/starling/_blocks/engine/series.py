@@ -30,11 +30,6 @@ class Slabs:
         stored = result.reshape(*self._slower, result.shape[1], *self._faster)
         return stored.transpose(np.argsort(self._order).tolist())
 
-    def describe(self) -> ctypes.Array[ctypes.c_int64]:
-        """The library's `Dense`."""
-        require(self.array.shape[1] < 1 << 31, "the axis is too long")
-        return library.pack(self.array.ctypes.data, self.array.itemsize, *self.array.shape)
-
 
 class Extremes(NamedTuple):
     """Both keep the searched axis, with the length 1."""
@@ -49,7 +44,7 @@ def accumulate(block: Block, axis: int) -> Array:
     require(block.dtype.itemsize == 8 or not has_integers, "the sum is of small integers")
     kernel = library.find_kernel("accumulate")
     slabs = Slabs(_copy(block), axis)
-    flags = kernel(slabs.describe(), has_integers)
+    flags = kernel(_describe(slabs.array), has_integers)
     require_values(not flags, "the sum is not finite")
     return slabs.restore(slabs.array)
 
@@ -58,18 +53,25 @@ def fill_forward(block: Block, axis: int, limit: int) -> Array:
     require(block.dtype.kind == "f", "the block is not of floats")
     kernel = library.find_kernel("fill_forward")
     slabs = Slabs(_copy(block), axis)
-    kernel(slabs.describe(), min(limit, block.shape[axis]))
+    kernel(_describe(slabs.array), min(limit, block.shape[axis]))
     return slabs.restore(slabs.array)
 
 
 def find_extremes(slabs: Slabs, is_max: bool, skips_nan: bool) -> Extremes:
-    """For floats. The results have the three axes of the slabs."""
+    """For floats, and for integers that floats can hold. The results have the three axes of the slabs."""
     kernel = library.find_kernel("find_extremes")
-    outer, _, inner = slabs.array.shape
-    values = np.zeros((outer, 1, inner), slabs.array.dtype)
+    floats = slabs.array.astype(np.promote_types(slabs.array.dtype, np.float32), copy=False)
+    outer, _, inner = floats.shape
+    values = np.zeros((outer, 1, inner), floats.dtype)
     positions = np.zeros(values.shape, np.uint32)
-    kernel(slabs.describe(), is_max, skips_nan, values.ctypes, positions.ctypes)
-    return Extremes(values, positions.astype(np.intp))
+    kernel(_describe(floats), is_max, skips_nan, values.ctypes, positions.ctypes)
+    return Extremes(values.astype(slabs.array.dtype, copy=False), positions.astype(np.intp))
+
+
+def _describe(array: Array) -> ctypes.Array[ctypes.c_int64]:
+    """The library's `Dense`."""
+    require(array.shape[1] < 1 << 31, "the axis is too long")
+    return library.pack(array.ctypes.data, array.itemsize, *array.shape)
 
 
 def _copy(block: Block) -> Array:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from typing import Any, Final, TypeAlias
 
 import numpy as np
@@ -46,6 +46,10 @@ _SLOW_FOR_CONSTANTS: Final = ("maximum", "minimum")
 `fmax` and `fmin` would then choose another sign of zero."""
 _CACHED_ELEMENTS_MAX: Final = 128 * 1024
 _UNKNOWN_DTYPE: Final = "the dtype is not one of real numbers or booleans"
+_FORMS_MAX: Final = 2048
+
+_results: Final[dict[Hashable, tuple[tuple[int, ...], Array]]] = {}
+"""The shape and the sample for a function and the forms of its operands. The blocks of a layer mostly share them."""
 
 
 def apply(ufunc: Any, *arguments: object, warns_as: str | None = None) -> Lazy:
@@ -53,15 +57,21 @@ def apply(ufunc: Any, *arguments: object, warns_as: str | None = None) -> Lazy:
     operands, shape, sample = _prepare(ufunc, arguments)
     if moved := _below_windows(functools.partial(apply, ufunc, warns_as=warns_as), operands, sample):
         return moved
-    dtypes = ufunc.resolve_dtypes((*(getattr(operand, "dtype", type(operand)) for operand in operands), None))
-    require(all(dtype in library.TYPES for dtype in dtypes), _UNKNOWN_DTYPE)
-    if (loop := library.find_loop(ufunc, dtypes)) is None:
-        raise Declined("the operation needs the GIL")
+    dtypes, loop = _choose_loop(ufunc, *[getattr(operand, "dtype", type(operand)) for operand in operands])
     inputs = [_convert(operand, dtype, shape) for operand, dtype in zip(operands, dtypes, strict=False)]
     if ufunc.__name__ in _SLOW_FOR_CONSTANTS:
         inputs = [_expand(operand, shape) if operand.size == 1 < math.prod(shape) else operand for operand in inputs]
     loop = loop if warns_as is None or loop.name is None else loop._replace(name=warns_as)
     return Lazy(Operation.LOOP, inputs, shape, sample, loop=loop, cost=_COSTS.get(ufunc.__name__, _OTHER_COST))
+
+
+@functools.lru_cache(_FORMS_MAX, typed=True)
+def _choose_loop(ufunc: Any, *operand_types: object) -> tuple[tuple[DType, ...], library.Loop]:
+    dtypes = ufunc.resolve_dtypes((*operand_types, None))
+    require(all(dtype in library.TYPES for dtype in dtypes), _UNKNOWN_DTYPE)
+    if (loop := library.find_loop(ufunc, dtypes)) is None:
+        raise Declined("the operation needs the GIL")
+    return dtypes, loop
 
 
 def apply_own(loop: library.Loop, inputs: Sequence[Block], dtype: DTypeLike) -> Lazy:
@@ -152,6 +162,25 @@ def _prepare(function: Callable[..., Any], arguments: Sequence[object]) -> tuple
     """The operands, the shape of the result, and its sample."""
     library.require_kernels()
     operands = list(map(_as_operand, arguments))
+    key = (function, *map(_form_of, operands))
+    result = _results.get(key)
+    if result is None:
+        if len(_results) >= _FORMS_MAX:
+            _results.clear()
+        result = _results[key] = _try_on_samples(function, operands)
+    return operands, *result
+
+
+def _form_of(operand: Operand) -> Hashable:
+    if type(operand) is Lazy:
+        return operand.shape, operand.sample.dtype, operand.sample.strides
+    if type(operand) is np.ndarray:
+        return operand.shape, operand.dtype, operand.strides
+    # NumPy refuses an integer that does not fit the other operand.
+    return operand if type(operand) is int else "float"
+
+
+def _try_on_samples(function: Callable[..., Any], operands: Sequence[Operand]) -> tuple[tuple[int, ...], Array]:
     shapes = {getattr(operand, "shape", ()) for operand in operands} - {()}
     try:
         shape = shapes.pop() if len(shapes) == 1 else np.broadcast_shapes(*shapes)
@@ -161,7 +190,7 @@ def _prepare(function: Callable[..., Any], arguments: Sequence[object]) -> tuple
         raise Declined("NumPy refuses the operands") from None
     require(shape and 0 not in shape, "the block is empty, or a scalar")
     require(sample.dtype in library.TYPES, _UNKNOWN_DTYPE)
-    return operands, shape, sample
+    return shape, sample
 
 
 def _sample_of_operand(operand: Operand) -> Operand:
@@ -172,13 +201,16 @@ def _as_operand(value: object) -> Operand:
     if type(value) is int or type(value) is float:
         return value
     if type(value) is Lazy:
-        held = value.held.values()
-        is_heavy = value.cost > _COST_MAX or sum(held) > max(_HELD_BYTES_MAX, _HELD_BLOCKS_MAX * max(held, default=0))
-        return force(value) if value.array is not None or is_heavy else value
+        return force(value) if value.array is not None or value.cost > _COST_MAX or _holds_too_much(value) else value
     value = np.asarray(value) if isinstance(value, (bool, np.bool_, np.number)) else value
     if not is_plain(value):
         raise Declined("an operand is not a NumPy array of real numbers or booleans")
     return value
+
+
+def _holds_too_much(block: Lazy) -> bool:
+    held = block.held.values()
+    return len(held) > _HELD_BLOCKS_MAX and sum(held) > max(_HELD_BYTES_MAX, _HELD_BLOCKS_MAX * max(held))
 
 
 def _expand(constant: Block, shape: tuple[int, ...]) -> Lazy:
@@ -188,8 +220,11 @@ def _expand(constant: Block, shape: tuple[int, ...]) -> Lazy:
 
 
 def _convert(operand: Operand, dtype: DType, shape: tuple[int, ...]) -> Block:
-    if not isinstance(operand, (int, float)) and operand.size == math.prod(shape) > 1:
-        return cast(operand, dtype)
+    if not isinstance(operand, (int, float)):
+        if operand.dtype == dtype and (type(operand) is np.ndarray or operand.shape == shape):
+            return operand
+        if operand.size == math.prod(shape) > 1:
+            return cast(operand, dtype)
     # A step on a broadcast operand would be repeated for each copy.
     operand = force(operand)
     try:

@@ -122,19 +122,20 @@ def _operands_example(function: np.ufunc, block: Array) -> Example:
     return example(first) if loops.nin == 1 else example(first, 3)
 
 
+_deferring: Final = functools.partial(Rule, only_defers=True)
 _elementwise: Final = functools.partial(pure, role=Role.KEEPS_SIZE)
 
 for _name in OPERATORS:
-    _elementwise("_operator", _name, Rule(operator, _operands_example, broadcasts=True))
+    _elementwise("_operator", _name, _deferring(operator, _operands_example, broadcasts=True))
 _elementwise("_operator", "pos")
-_elementwise("_operator", "pow", Rule(power, lambda _, block: example(block, 3)))
-_elementwise("dask.array.chunk", "astype", Rule(astype, lambda _, block: example(block, astype_dtype="f8")))
-_elementwise("dask.array.reductions", "_sqrt", Rule(sqrt, lambda _, block: example(block)))
-_elementwise("numpy", "clip", Rule(clip, lambda _, block: example(block, 0.5, 2)), positional_max=3)
-_elementwise("numpy", "ufunc", Rule(ufunc, _operands_example, broadcasts=True))
-_elementwise("numpy", "where", Rule(where, lambda _, block: example(block > 1, block, np.nan)), positional_max=3)
+_elementwise("_operator", "pow", _deferring(power, lambda _, block: example(block, 3)))
+_elementwise("dask.array.chunk", "astype", _deferring(astype, lambda _, block: example(block, astype_dtype="f8")))
+_elementwise("dask.array.reductions", "_sqrt", _deferring(sqrt, lambda _, block: example(block)))
+_elementwise("numpy", "clip", _deferring(clip, lambda _, block: example(block, 0.5, 2)), positional_max=3)
+_elementwise("numpy", "ufunc", _deferring(ufunc, _operands_example, broadcasts=True))
+_elementwise("numpy", "where", _deferring(where, lambda _, block: example(block > 1, block, np.nan)), positional_max=3)
 
 for _name in "around", "round":
-    _elementwise("numpy", _name, Rule(round_to_whole, lambda _, block: example(block)))
+    _elementwise("numpy", _name, _deferring(round_to_whole, lambda _, block: example(block)))
 for _name in "imag", "real":
     pure("numpy", _name)

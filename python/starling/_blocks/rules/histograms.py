@@ -10,13 +10,13 @@ import numpy as np
 
 from starling._blocks.decline import require, require_values
 from starling._blocks.engine import lazy, steps
-from starling._blocks.engine.bins import find_bins, sum_by_bins
+from starling._blocks.engine.bins import are_even, find_bins, sum_by_bins
 from starling._blocks.engine.lazy import Array, Block, DType, as_block
 from starling._blocks.engine.passes import force
 from starling._blocks.rules.declaring import Original, example, pure
 from starling._dask_compat.known_functions import Example, Role, Rounding, Rule
 
-_COMPARISONS_MAX: Final = 24
+_COMPARISONS_MAX: Final = 12
 """For more values, NumPy's table or sort is as fast as one comparison with each."""
 _BIN_ULPS_MIN: Final = 16
 """NumPy estimates an even bin, and corrects it by at most one. That may miss a narrower bin."""
@@ -31,6 +31,7 @@ def histogram(original: Original, block: object, *arguments: Any) -> Array:
     require(weights is None or weights.dtype.kind == "f", "the weights are not floats")
     bins = force(bins)
     edges = _even_edges(block.dtype, bins, force(span)) if np.ndim(bins) == 0 else bins
+    require(weights is not None or are_even(edges), "NumPy counts faster for uneven bins")
     sums = sum_by_bins([block], [edges], weights, range(block.ndim)).reshape(1, -1)
     if weights is None:
         return sums[:, 1:-1].astype(np.intp)

@@ -75,7 +75,7 @@ def _find(slabs: Slabs, search: _Search) -> Extremes:
     array = slabs.array
     has_floats = array.dtype.kind == "f"
     skips_nan = search.skips_nan and has_floats
-    if has_floats and array.shape[2] >= _NEIGHBOURS_MIN:
+    if array.shape[2] >= _NEIGHBOURS_MIN and (has_floats or array.itemsize < 8):
         found = series.find_extremes(slabs, search.is_max, skips_nan)
     else:
         if skips_nan:

@@ -14,7 +14,7 @@ import numpy as np
 from starling._blocks.decline import require, require_values
 from starling._blocks.engine import lazy, steps
 from starling._blocks.engine.folds import axes_of, count_dtype_for, count_true, fold
-from starling._blocks.engine.lazy import Array, Block, Lazy, Operation, Partial, as_block, sample_of
+from starling._blocks.engine.lazy import Array, Block, DType, Lazy, Operation, Partial, as_block, sample_of
 from starling._blocks.engine.passes import MAX, MIN, SUM, Fold, force
 from starling._blocks.rules.declaring import Original, example, pure
 from starling._dask_compat.known_functions import Example, Rounding, Rule, find_function, known_name
@@ -36,7 +36,7 @@ def reduce(
     block = as_block(block)
     axes = axes_of(block, axis)
     require(keepdims or len(axes) < block.ndim, "the result is a scalar")
-    result_dtype = original(np.zeros(1, block.dtype), axis=0, keepdims=True, **dtype).dtype
+    result_dtype = _result_dtype(original, block.dtype, **dtype)
     require(block.dtype.kind == "f" or result_dtype.kind != "f" or not skips_nan, "NumPy casts without skipping")
     if block.dtype == bool and kind is SUM and result_dtype == np.int64:
         result = count_true(block, axes)
@@ -50,6 +50,12 @@ def reduce(
     else:
         result, _ = fold(steps.cast(block, result_dtype), axes, kind, skips_nan)
     return lazy.widen(result if keepdims else result.squeeze(axes), result_dtype)
+
+
+@functools.lru_cache(256, typed=True)
+def _result_dtype(original: Original, given: DType, **dtype: object) -> DType:
+    result: Array = original(np.zeros(1, given), axis=0, keepdims=True, **dtype)
+    return result.dtype
 
 
 def product(original: Original, block: object, axis: Any = None, *, keepdims: bool = False, **dtype: object) -> Array:
@@ -202,9 +208,9 @@ pure("numpy", "nansum", _fold_rule(SUM, None, skips_nan=True))
 pure("numpy", "prod", Rule(product, _fold_example, rounding=Rounding.PRODUCT, reduces_by=np.multiply))
 pure("numpy", "nanprod", Rule(product, _fold_example, rounding=Rounding.PRODUCT))
 for _name in "mean", "nanmean":
-    pure("numpy", _name, Rule(mean, _fold_example, rounding=Rounding.REDUCTION))
+    pure("numpy", _name, Rule(mean, _fold_example, rounding=Rounding.REDUCTION, is_worthwhile=False))
 for _name in "nanmax", "nanmin":
-    pure("numpy", _name, Rule(extreme_of_numbers, _fold_example))
+    pure("numpy", _name, Rule(extreme_of_numbers, _fold_example, is_worthwhile=False))
 for _name in "cumprod", "nancumprod":
     pure("numpy", _name)
 

@@ -26,6 +26,7 @@ _all_pure(
 )
 
 _all_pure("dask.array.chunk", "argtopk argtopk_aggregate argtopk_preprocess topk topk_aggregate trim view")
+_all_pure("dask.array.core", "_numpy_vindex")
 _all_pure("dask.array.reductions", "_cumprod_merge")
 _all_pure(
     "dask.array.routines",

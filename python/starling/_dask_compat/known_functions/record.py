@@ -132,6 +132,8 @@ class Rule:
     reduces_by: Callable[..., Any] | None = None
     """For a reduction: the ufunc that combines two partial results as the function does."""
     is_for_any_size: bool = False
+    only_defers: bool = False
+    """True if its gain is a temporary array less, which counts only for a block that is too large for the cache."""
     broadcasts: bool = False
     """True if two small operands may give a large result."""
     is_worthwhile: bool = True

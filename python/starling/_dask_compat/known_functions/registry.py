@@ -70,7 +70,10 @@ def record_of(function: Any) -> KnownFunction | None:
     if kind.__name__ == "ufunc" and kind.__module__ == "numpy":
         is_elementwise = function.signature is None and function.nout == 1
         is_numpys = getattr(sys.modules["numpy"], function.__name__, None) is function
-        return _records.get(UFUNC) if is_elementwise and is_numpys else None
+        if not (is_elementwise and is_numpys and UFUNC in _records):
+            return None
+        _found[id(function)] = UFUNC, function
+        return _records[UFUNC]
     return _record_of_member(function) or _record_of_member(kind)
 
 
