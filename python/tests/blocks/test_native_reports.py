@@ -29,6 +29,11 @@ OPERATIONS = {
     "special exponent": lambda x: x**0.5,
     "array exponent": lambda x: x**x,
     "array bounds": lambda x: x.clip(x / 2, 1),
+    "pending cast to integers": lambda x: (x * 9).astype("u1"),
+    "histogram": lambda x: da.histogram(x, 9, (0, 1), weights=x)[0],
+    "coarsen": lambda x: da.coarsen(np.nanmean, x, {1: 2}),
+    "gradient": lambda x: da.gradient(x, axis=1),
+    "isin": lambda x: da.isin(x, [1, 2]),
     "flat position": da.nanargmax,
     "position": lambda x: da.nanargmax(x, 0),
     "fast axis": lambda x: x.cumsum(1),
@@ -48,7 +53,7 @@ def _kernels():
 
 
 def random_array():
-    return da.random.default_rng(0).random((410, 300), chunks=(100, 300))
+    return da.random.default_rng(0).random((410, 700), chunks=(100, 700))
 
 
 @pytest.mark.parametrize("name", OPERATIONS)
@@ -102,7 +107,7 @@ def test_workers_count_native_declined_and_failed_calls_for_each_job():
         with build_opener(ProxyHandler({})).open(request, timeout=60) as response:
             return json.load(response)
 
-    x = da.random.default_rng(0).random((800, 300), chunks=(100, 300))
+    x = da.random.default_rng(0).random((800, 700), chunks=(100, 700))
     with (
         Client(n_workers=2, threads_per_worker=1, set_as_default=False, dashboard_address="127.0.0.1:0") as first,
         Client(first.scheduler.address, set_as_default=False) as second,
@@ -112,7 +117,7 @@ def test_workers_count_native_declined_and_failed_calls_for_each_job():
         job = first._session.rpc("publish_native_calls")
         other = second.compute(x - 1)
         for _ in range(2):
-            ((x * 2).clip(0, 1) ** 0.5).compute(scheduler=first)
+            (2 ** (x * 2).clip(0, 1)).compute(scheduler=first)
         other.result()
 
         # The page gets the counts without a request of the client.
@@ -120,7 +125,7 @@ def test_workers_count_native_declined_and_failed_calls_for_each_job():
         until(lambda: on_page in get(f"jobs/{job}/native-calls"))
         rows = starling.native_calls(first)
         assert rows[0] == CallCount("clip", "failed", ascii("IndexError: \x1b[31m"), 16)
-        assert CallCount("pow", "declined", "the exponent is a special case", 16) in rows
+        assert CallCount("pow", "declined", "the exponent is not a constant", 16) in rows
         assert [row for row in rows if row.outcome == "native"] == [CallCount("mul", "native", "", 16)]
         assert CallCount("sub", "native", "", 8) in starling.native_calls(second)
         assert first.get_events() == {}

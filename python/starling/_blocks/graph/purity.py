@@ -44,6 +44,9 @@ def is_known_call(function: object, count: int, keywords: Sequence[str], literal
     record = record_of(first.function)
     if record is None:
         return _is_known_value(function)
+    if record.name == "dask:apply" and not first.args and not later:
+        # Its keywords are computed, and may name an output. But this function, with which scans start, has none.
+        return bool(literals) and known_name(literals[0]) == "numpy:full_like"
     if record.access is Access.WRITES:
         # Other targets may keep the block, or change it.
         writes_zarr = any(type(literal).__module__.startswith("zarr.") for literal in literals)
