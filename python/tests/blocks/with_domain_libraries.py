@@ -33,8 +33,9 @@ def _kernels():
 
 def test_grouped_quantiles_keep_their_bits():
     def case(rng):
-        block = random_block(rng, (3, 110, 40), pick(rng, NUMBERS), specials=rng.random() < 0.15)
-        labels = pick(rng, [np.sort, np.array])(rng.choice([0, 1, 3, 3, 7], 40))
+        shape = pick(rng, [(3, 110, 40), (3, 110, 40), (2, 3, 3000)])
+        block = random_block(rng, shape, pick(rng, NUMBERS), specials=rng.random() < 0.15)
+        labels = pick(rng, [np.sort, np.array])(rng.choice([0, 1, 3, 3, 7], shape[-1]))
         name = pick(rng, ["median", "nanmedian", "quantile", "nanquantile"])
         options = pick(rng, [{}, {"expected_groups": np.arange(4), "fill_value": np.nan}])
         if "quantile" in name:

@@ -41,7 +41,8 @@ def select(block: Block, axes: Sequence[int], find_ranks: RankFinder, members: A
     elif members is None:
         values, counts = _select_by_sort(block, axes, find_ranks)
     else:
-        chosen = passes.view_of(block)[(*[slice(None)] * axes[0], members)]
+        # `take` would first copy a whole block that is not contiguous.
+        chosen = passes.view_of(block).swapaxes(0, axes[0])[members].swapaxes(0, axes[0])
         values, counts = _select_by_sort(chosen, axes, find_ranks)
     if not counts.all():
         np.copyto(values, np.nan, where=counts == 0)

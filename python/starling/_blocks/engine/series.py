@@ -28,7 +28,7 @@ class Slabs:
     def restore(self, result: Array) -> Array:
         """Gives the original axes to a result, whose middle axis may have another length."""
         stored = result.reshape(*self._slower, result.shape[1], *self._faster)
-        return stored.transpose(np.argsort(self._order).tolist())
+        return np.asarray(stored.transpose(np.argsort(self._order).tolist()))
 
 
 class Extremes(NamedTuple):

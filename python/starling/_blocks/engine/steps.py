@@ -57,7 +57,8 @@ def apply(ufunc: Any, *arguments: object, warns_as: str | None = None) -> Lazy:
     operands, shape, sample = _prepare(ufunc, arguments)
     if moved := _below_windows(functools.partial(apply, ufunc, warns_as=warns_as), operands, sample):
         return moved
-    dtypes, loop = _choose_loop(ufunc, *[getattr(operand, "dtype", type(operand)) for operand in operands])
+    operand_types: list[Any] = [getattr(operand, "dtype", type(operand)) for operand in operands]
+    dtypes, loop = _choose_loop(ufunc, *operand_types)
     inputs = [_convert(operand, dtype, shape) for operand, dtype in zip(operands, dtypes, strict=False)]
     if ufunc.__name__ in _SLOW_FOR_CONSTANTS:
         inputs = [_expand(operand, shape) if operand.size == 1 < math.prod(shape) else operand for operand in inputs]

@@ -168,7 +168,7 @@ class _DryDispatcher(Dispatcher):
         if record is not None and record.access is not Access.NONE:
             return UNKNOWN
         # A decoder may be any function.
-        if not is_known_call(function, 0, (), ()):
+        if not is_known_call(function, 0, (), args[:1]):
             return UNKNOWN
         if stand_ins.is_foreign([*args, *kwargs.values()]):
             return UNKNOWN

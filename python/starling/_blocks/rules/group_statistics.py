@@ -34,7 +34,7 @@ def group_quantiles(
     earlier = np.zeros(block.shape[:-1], np.int64)
 
     def find_positions(counts: Array) -> Array:
-        return np.multiply.outer(quantiles, counts - 1)
+        return np.asarray(np.multiply.outer(quantiles, counts - 1))
 
     for group in np.flatnonzero(np.diff(starts)):
         members = order[starts[group] : starts[group + 1]]

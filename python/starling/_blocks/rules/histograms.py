@@ -96,7 +96,8 @@ def _optional_block(value: object) -> Block | None:
 
 
 def _drop_outliers(sums: Array, axis_count: int) -> Array:
-    return sums[(..., *[slice(1, -1)] * axis_count)]
+    kept = (slice(None),) * (sums.ndim - axis_count)
+    return sums[kept + (slice(1, -1),) * axis_count]
 
 
 def digitize(_: Original, block: object, bins: object, right: bool = False) -> Block:

@@ -140,7 +140,8 @@ def ranks_around(positions: Array) -> Array:
 def interpolate_between(lower: Array, upper: Array, fractions: Array) -> Array:
     """From the nearer end, as NumPy, flox and xclim do."""
     spans = upper - lower
-    return np.where(fractions < 0.5, lower + spans * fractions, upper - spans * (1 - fractions))
+    result: Array = np.where(fractions < 0.5, lower + spans * fractions, upper - spans * (1 - fractions))
+    return result
 
 
 def _fractions_of(positions: Array) -> Array:
@@ -173,10 +174,10 @@ def _select_linear(block: Block, axis: Any, quantiles: Array) -> tuple[Array, Ar
 def _find_positions(quantiles: Array, counts: Array, method: str = "linear") -> Array:
     """For each quantile and each count, its fractional rank."""
     if method == "linear":
-        return np.multiply.outer(quantiles.ravel(), counts - 1)
+        return np.asarray(np.multiply.outer(quantiles.ravel(), counts - 1))
     distinct, inverse = np.unique(counts.ravel(), return_inverse=True)
     table = np.array([_positions_by_numpy(tuple(quantiles.flat), count, method) for count in distinct.tolist()])
-    return table.T[:, inverse.reshape(counts.shape)]
+    return np.asarray(table.T[:, inverse.reshape(counts.shape)])
 
 
 @functools.lru_cache(2048)

@@ -24,6 +24,8 @@ _QUIET_STANDARD_MODULES: Final = re.compile(
 _QUIET_PACKAGES: Final = re.compile(r"-packages/(importlib_metadata|locket|loguru|partd)/")
 _PARQUET_CLEANUP: Final = f"{_PACKAGE}_shuffle/frames/stale_files.py"
 """Its tasks are part of a known writer."""
+_NUMBA_CACHE: Final = f"{_PACKAGE}_dask_compat/numba_cache.py"
+"""Its files do not affect any result."""
 _QUIET_OWN_FOLDERS: Final = ("_code", "_resume", "_settings")
 
 
@@ -57,7 +59,7 @@ def find_caller(frame: FrameType | None, task_frame: FrameType | None = None) ->
         # `pkgutil.get_data` reads through a loader.
         if origin is Origin.QUIET and owner is None and code.co_name != "get_data":
             return None
-        if function is None and code.co_filename == _PARQUET_CLEANUP:
+        if function is None and code.co_filename in (_PARQUET_CLEANUP, _NUMBA_CACHE):
             return None
         if origin is not Origin.STANDARD_LIBRARY and origin is not Origin.QUIET:
             is_script = origin is Origin.USER and frame.f_globals.get("__name__") in SCRIPT_MODULES
