@@ -21,7 +21,7 @@ from starling._blocks.engine.lazy import Lazy
 from starling._blocks.engine.passes import can_report_errors, force
 from starling._blocks.rules.declaring import Original
 from starling._blocks.rules.partials import COMPOSED, reduces_concatenation
-from starling._blocks.rules.storage import Encoded
+from starling._blocks.rules.storage import Encoded, split_decoders
 from starling._dask_compat.block_functions import is_toolz
 from starling._dask_compat.known_functions import Access, KnownFunction, Role, Rule, record_of, unwrap
 from starling.errors import FutureCancelledError, NativeError
@@ -74,6 +74,9 @@ class Dispatcher:
             if outcome == "declined":
                 # Its parts have been counted.
                 return result
+        elif record is not None and record.role is Role.READS_BLOCK and not kwargs:
+            args, decoders = split_decoders(args)
+            result = self._decode(self._call_original(function, args, kwargs), decoders)
         else:
             result = self._call_original(function, args, kwargs)
         # If the original has raised an error too, the fault was not the rule's.
@@ -115,10 +118,12 @@ class Dispatcher:
 
     def _apply(self, rule: Rule, function: Original, args: Sequence[object], kwargs: Mapping[str, object]) -> object:
         result = rule.replace(function, *args, **kwargs)
-        if type(result) is not Encoded:
-            return result
-        block: object = result.block
-        for decoder in result.decoders:
+        return self._decode(result.block, result.decoders) if type(result) is Encoded else result
+
+    def _decode(self, block: object, decoders: Sequence[Original]) -> object:
+        if not decoders:
+            return block
+        for decoder in decoders:
             block = self.call(decoder, [block], {})
         return block if type(block) is Lazy or is_dry_run() else np.asarray(block)
 

@@ -13,6 +13,7 @@ from starling._blocks.engine.lazy import Lazy, Partial
 from starling._blocks.engine.passes import force
 from starling._blocks.program import NO_RESULT, Call, Program, StoredProgram
 from starling._blocks.rules import storage
+from starling._blocks.selections.pushing import push_selections
 from starling._dask_compat.known_functions import Access, Role, record_of
 from starling._protocol.task_keys import step_reporter
 
@@ -22,7 +23,7 @@ _SHARED_COST_MAX: Final = 5
 
 def interpret(stored: StoredProgram, values: Sequence[object]) -> object:
     """The pickles of `run_program` name this function."""
-    program = Program.load(stored)
+    program, values = push_selections(Program.load(stored), values)
     dispatcher = Dispatcher(program.size_min, program.compares)
     try:
         with task_fetcher():

@@ -88,17 +88,3 @@ def strided_loop(ufunc: Any, dtypes: tuple[Any, ...]) -> object:
     _, capsule = ufunc._resolve_dtypes_and_context(dtypes)
     ufunc._get_strided_loop(capsule)
     return capsule
-
-
-def zarr_array_of(wrapper: Any) -> Any:
-    return wrapper._array
-
-
-def netcdf_location_of(store: Any) -> tuple[Any, str | None]:
-    """The file manager and the group of one of xarray's stores, whose file need not be open."""
-    return store._manager, store._group
-
-
-def compressor_of(codec: Any) -> Any:
-    """The codec of numcodecs behind one of Zarr's format 3, if it has one."""
-    return getattr(codec, "_zstd_codec", None) or getattr(codec, "_blosc_codec", None)

@@ -36,9 +36,13 @@ _UNUSED_SECONDS: Final = 3600
 _RECEIVED: Final = "_starling_received"
 """The attribute of a manager that a worker has unpickled. It has the identity of the file, or `None`."""
 _ID_TAG: Final = "starling.file"
+_ID_POSITION: Final = 5
+"""That of the id in the state of a manager."""
+_SHARED_ID: Final = "shared"
+"""In later releases of xarray, all managers of an HDF5 file have this id. Otherwise each `open_dataset` has its own."""
 
 
-class _HeldFile:
+class HeldFile:
     def __init__(self, path: str, identity: FileIdentity | None) -> None:
         self.path = path
         self.descriptor = os.open(path, os.O_RDONLY) if identity is None else identity.open(path)
@@ -66,8 +70,8 @@ class _HeldFile:
         return file
 
 
-_held: Final[dict[Hashable, _HeldFile]] = {}
-"""By the key that all copies of a manager share, and the client's inode. Each `open_dataset` has a new key."""
+_held: Final[dict[Hashable, HeldFile]] = {}
+"""By the key that all copies of a manager share, and the client's inode."""
 _opened: Final[dict[Hashable, FileIdentity | None]] = {}
 """The files in xarray's cache that this process has opened itself, by that key."""
 _is_worker = False
@@ -81,13 +85,8 @@ def install(is_worker: bool) -> None:
     import_hooks.after_import("xarray.backends.file_manager", _wrap_manager)
 
 
-def open_same_file(manager: Any) -> BinaryIO | None:
+def hold(manager: Any) -> HeldFile | None:
     """The file that this manager reads. `None` if it has one open whose identity is not known."""
-    held = _hold(manager)
-    return None if held is None else held.open()
-
-
-def _hold(manager: Any) -> _HeldFile | None:
     global _closer
     identity: FileIdentity | None = getattr(manager, _RECEIVED, None)
     key = manager._key, None if identity is None else identity.inode
@@ -99,7 +98,7 @@ def _hold(manager: Any) -> _HeldFile | None:
     if manager._key in manager._cache or not isinstance(path, str) or not os.path.isfile(path):
         return None
     _make_room()
-    held = _held.setdefault(key, _HeldFile(path, identity))
+    held = _held.setdefault(key, HeldFile(path, identity))
     if _closer is None or not _closer.is_alive():
         _closer = threading.Thread(target=_close_unused, name="starling-held-files", daemon=True)
         _closer.start()
@@ -163,17 +162,21 @@ def _wrap_manager(module: types.ModuleType) -> None:
     def get_state_with_identity(manager: Any) -> object:
         state = get_state(manager)
         identity = _identity_of(manager)
-        if identity is None or type(state) is not tuple or state[-1] is not manager._manager_id:
+        if identity is None or _id_in(state) is not manager._manager_id:
             return state
-        return *state[:-1], (_ID_TAG, state[-1], tuple(identity))
+        return _with_id(state, (_ID_TAG, manager._manager_id, tuple(identity)))
 
     @functools.wraps(set_state)
     def set_received_state(manager: Any, state: Any) -> None:
         identity = None
-        if type(state) is tuple and type(state[-1]) is tuple and state[-1][:1] == (_ID_TAG,):
-            _, manager_id, fields = state[-1]
+        tagged = _id_in(state)
+        if type(tagged) is tuple and tagged[:1] == (_ID_TAG,):
+            _, manager_id, fields = tagged
             identity = FileIdentity(*fields)
-            state = *state[:-1], manager_id
+            if _is_worker and manager_id == _SHARED_ID:
+                # An earlier dataset may still have another file of this path open.
+                manager_id = f"{_SHARED_ID}-{identity.inode}"
+            state = _with_id(state, manager_id)
         set_state(manager, state)
         if _is_worker:
             setattr(manager, _RECEIVED, identity)
@@ -186,7 +189,7 @@ def _wrap_manager(module: types.ModuleType) -> None:
             if not was_open:
                 _note_opened(manager)
             return file, was_open
-        held = _hold(manager)
+        held = hold(manager)
         if held is None or manager._key in manager._cache:
             return acquire(manager, needs_lock)
         if held.is_at_path():
@@ -204,7 +207,15 @@ def _wrap_manager(module: types.ModuleType) -> None:
     cls._acquire_with_cache_info = acquire_held
 
 
-def _open_without_path(manager: Any, held: _HeldFile) -> object:
+def _id_in(state: object) -> object:
+    return state[_ID_POSITION] if type(state) is tuple and len(state) > _ID_POSITION else None
+
+
+def _with_id(state: tuple[object, ...], manager_id: object) -> tuple[object, ...]:
+    return *state[:_ID_POSITION], manager_id, *state[_ID_POSITION + 1 :]
+
+
+def _open_without_path(manager: Any, held: HeldFile) -> object:
     opener = manager._opener
     module = str(getattr(opener, "__module__", None))
     options = manager._kwargs | {"mode": "r"}

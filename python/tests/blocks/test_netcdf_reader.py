@@ -13,7 +13,7 @@ from waiting import until
 
 from starling import NativeWarning
 from starling._blocks.chunks import codecs
-from starling._blocks.chunks.netcdf_variables import NetcdfChunks
+from starling._blocks.chunks.netcdf.variables import NetcdfChunks
 from starling._blocks.decline import Declined
 from starling._dask_compat import held_files
 
@@ -76,7 +76,7 @@ def test_a_type_that_hdf5_converts_is_declined(tmp_path, precision, offset):
 
 def test_a_reader_whose_first_block_is_wrong_leaves_the_variable_to_xarray(tmp_path, monkeypatch):
     publish(tmp_path / "a.nc", 2)
-    monkeypatch.setattr(codecs, "unshuffle", lambda planes, target: np.copyto(target, planes))
+    monkeypatch.setitem(codecs._DECODERS, "shuffle", lambda _, planes, target: np.copyto(target, planes))
     data = xr.open_dataset(tmp_path / "a.nc", chunks={})
     data.close()
     with data, pytest.warns(NativeWarning, match="direct reader of /v") as caught:
@@ -118,8 +118,10 @@ def test_a_process_keeps_to_its_file_when_another_takes_the_path(client, tmp_pat
 @pytest.mark.parametrize("native", ["on", "off"])
 def test_a_process_that_has_not_begun_reads_the_file_of_the_client_or_raises(client, tmp_path, native):
     publish(tmp_path / "a.nc", 2)
-    with xr.open_dataset(tmp_path / "a.nc") as other:
+    publish(tmp_path / "b.nc", 2)
+    with xr.open_dataset(tmp_path / "b.nc") as other:
         closed = pickle.dumps(other)
+    publish(tmp_path / "b.nc", 4)
     with xr.open_dataset(tmp_path / "a.nc", chunks={}) as data, dask.config.set({"starling.native": native}):
         publish(tmp_path / "a.nc", 4)
         assert (data.v + 1).mean().compute(scheduler=client) == 3

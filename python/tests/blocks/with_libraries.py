@@ -41,7 +41,8 @@ from zarr.codecs import BloscCodec, Crc32cCodec, GzipCodec, TransposeCodec, Zstd
 
 import starling
 from starling._blocks.chunks import codecs, fetching
-from starling._blocks.chunks.zarr_arrays import ZarrChunks
+from starling._blocks.chunks.stored_bytes import InMemory
+from starling._blocks.chunks.zarr.reading import ZarrReader
 from starling._blocks.decline import Declined
 from starling._blocks.engine.passes import force
 from starling._worker.stalled_requests import hedging
@@ -108,7 +109,7 @@ def test_explain_predicts_grouped_reductions(method, name, dtype):
     ("options", "lock", "verdict"),
     [
         ({}, False, "unless the run finds that a chunk has only the fill value"),
-        ({}, dask.utils.SerializableLock(), "since the write has a lock"),
+        ({}, dask.utils.SerializableLock(), "unless the run finds that a chunk has only the fill value"),
         ({"chunks": (150, 300)}, False, "since the block covers a part of a chunk"),
         ({"dtype": "f4"}, False, "since the block has another shape or dtype"),
     ],
@@ -267,7 +268,8 @@ def test_writes_of_zarr_leave_the_files_that_zarr_python_leaves(tmp_path):
             rng, (index[0].stop - index[0].start, 9, 40), pick(rng, [layout["dtype"]] * 5 + ["f8"])
         ).copy()
         block[: rng.integers(5)] = layout["fill_value"]
-        options = {"region": (slice(None),) * 3, "lock": None, "return_stored": False, "load_stored": False}
+        options = {"region": (slice(None),) * 3, "return_stored": False, "load_stored": False}
+        options["lock"] = pick(rng, [None, threading.Lock()])
         arrays = [zarr.create_array(it, shape=(10, 9, 40), **layout) for it in folders]
         for array in arrays:
             array[:3] = 1
@@ -298,7 +300,7 @@ def test_a_damaged_chunk_raises_zarr_pythons_error(compressor, damage, tmp_path)
     # Blosc itself reads beyond a chunk that is cut short, so only our decoder gets that.
     if isinstance(compressor, BloscCodec) and damage != "other size":
         with pytest.raises(Declined):
-            codecs.decode("blosc", chunk.read_bytes(), np.empty(900, "f4"))
+            codecs.decode([codecs.Filter("blosc")], InMemory(np.fromfile(chunk, "u1")), np.empty(3600, "u1"))
     else:
         assert check_exact(da.core.getter, array, (slice(None),))
 
@@ -313,7 +315,7 @@ def test_a_reader_of_zarr_checks_its_first_block(kind, fault, tmp_path, monkeypa
         call(da.core.getter, array, (slice(10), slice(None)))
         monkeypatch.setattr(codecs, "decode", lambda name, data, target: target.fill(1))
     else:
-        monkeypatch.setattr(ZarrChunks, "_key", lambda self, position: f"other/{position}")
+        monkeypatch.setattr(ZarrReader, "_key", lambda self, position: f"other/{position}")
     with pytest.warns(starling.NativeWarning, match="direct reader of the Zarr array") as caught:
         blocks = [call(da.core.getter, array, (slice(start, 40), slice(None))) for start in (15, 30)]
     assert (np.concatenate(blocks) == 7).all()
@@ -335,7 +337,7 @@ def test_zarr_behind_a_file_cache_is_left_to_zarr_python(tmp_path):
     options = {"simplecache": {"cache_storage": str(tmp_path / "cache")}}
     array = zarr.open_array(f"simplecache::file://{tmp_path}/x", mode="r", storage_options=options)
     with pytest.raises(Declined, match="has a cache"):
-        ZarrChunks(array).read((slice(None),))
+        ZarrReader(array).read((slice(None),))
 
 
 def test_a_task_requests_its_next_chunks_ahead_up_to_a_bound(tmp_path, monkeypatch):
@@ -423,11 +425,9 @@ def test_reads_of_netcdf_give_what_xarray_gives(has_libdeflate, tmp_path, monkey
     check_cases(case, "read", factor=0.1)
 
 
-def test_explain_gives_the_reason_for_a_store(tmp_path):
-    array = zarr.create_array(tmp_path, shape=(400, 400), chunks=(200, 200), shards=(400, 400), dtype="f8")
-    assert "runs as it is, since the array has shards:\n  getter (4)" in starling.explain(
-        da.from_zarr(array, chunks=200) + 1
-    )
+def test_explain_gives_the_reason_for_a_store():
+    array = zarr.create_array({}, shape=(400, 400), chunks=(200, 200), dtype="f8")
+    assert "since the store is a MemoryStore:\n  getter (4)" in starling.explain(da.from_zarr(array) + 1)
 
 
 def test_random_programs_with_careless_functions_agree_with_dask(tmp_path):

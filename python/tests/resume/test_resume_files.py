@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 import shutil
 import sqlite3
 import uuid
@@ -442,6 +443,28 @@ def test_the_files_of_arrays_are_stamped(runs: Runs, tmp_path: Path, reader: str
     save(1, 5)
     xr.backends.file_manager.FILE_CACHE.clear()
     assert (runs.run(program), runs.result) == (1, 12)
+
+
+@pytest.mark.full_program
+def test_each_direct_read_stamps_its_netcdf_file(runs: Runs, tmp_path: Path) -> None:
+    path = tmp_path / "a.nc"
+
+    def save(value: int) -> None:
+        xr.Dataset({"v": ("x", np.full(6 * 20_000, value))}).to_netcdf(tmp_path / "new")
+        # xarray's token has only this time, so it takes the stamp to tell the files apart.
+        with open(tmp_path / "new", "ab") as file:
+            file.write(bytes(value))
+        os.utime(tmp_path / "new", (1e9, 1e9))
+        (tmp_path / "new").replace(path)
+
+    def program() -> int:
+        with xr.open_dataset(path, chunks=20_000) as data:
+            return data.v.data.map_blocks(runs.work, meta=np.ones(0, int)).min().compute()
+
+    save(1)
+    assert (runs.run(program), runs.run(program)) == (6, 0)
+    save(5)
+    assert (runs.run(program), runs.result) == (6, 5)
 
 
 @pytest.mark.parametrize("writer", ["to_csv", "to_json", "to_textfiles"])

@@ -1,1 +1,1 @@
-"""Reads and writes the chunks of Zarr and netCDF4 on the thread of the task."""
+"""Reads and writes the chunks of Zarr and netCDF on the thread of the task."""

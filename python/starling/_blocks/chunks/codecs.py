@@ -1,82 +1,234 @@
-"""Decompresses a chunk into an array. A chunk of another size is declined, so that its library reports the damage."""
+"""Decodes a chunk into an array. A damaged chunk is declined, so that its library reports the damage."""
 
 from __future__ import annotations
 
 import ctypes
 import functools
+import importlib.util
+import sys
 import zlib
-from typing import Any, Final
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
 
 import numpy as np
+from numpy.typing import NDArray
 
-from starling._blocks.decline import require
+from starling._blocks.chunks.stored_bytes import DAMAGED, Bytes, InMemory, Stored
+from starling._blocks.decline import Declined, require
 from starling._blocks.engine import library
+from starling._dask_compat import stored_arrays
+from starling.errors import FutureCancelledError
 
-KNOWN: Final = ("blosc", "gzip", "lz4", "zlib", "zstd")
-"""The names of codecs in numcodecs."""
-_DAMAGED: Final = "a chunk has an unexpected size"
-
-
-def decode(name: str | None, data: Any, target: Any) -> None:
-    """The target is contiguous. `None` is for a chunk that is not compressed."""
-    if name is None:
-        require(len(data) == target.nbytes, _DAMAGED)
-        target.reshape(-1).view("u1")[:] = np.frombuffer(data, "u1")
-    elif name in ("gzip", "zlib"):
-        _inflate(name, data, target)
-    else:
-        import numcodecs
-
-        # These functions accept a target that is too large.
-        require(_decoded_size(name, bytes(data[:18]), len(data)) == target.nbytes, _DAMAGED)
-        getattr(numcodecs, name).decompress(data, target.reshape(-1).view("u1"))
+CHECKSUMS: Final = ("adler32", "crc32", "crc32c", "fletcher32", "jenkins_lookup3")
+CHECKSUM_BYTES: Final = 4
+_FLETCHER_MODULUS: Final = 65535
+_FLETCHER_ROW: Final = 1024
 
 
-def _decoded_size(name: str, header: bytes, length: int) -> int | None:
-    def number(start: int, size: int) -> int:
-        return int.from_bytes(header[start : start + size], "little")
+class Filter(NamedTuple):
+    """One step of the encoding of a chunk."""
 
-    if name == "lz4":
-        return number(0, 4)
-    if name == "blosc":
-        return number(4, 4) if number(12, 4) == length else None
-    # RFC 8878, section 3.1.1.1. A frame with a dictionary is declined.
-    descriptor = number(4, 1)
-    is_single_segment = descriptor >> 5 & 1
-    size = (is_single_segment, 2, 4, 8)[descriptor >> 6]
-    return number(6 - is_single_segment, size) + 256 * (size == 2) if size and not descriptor & 3 else None
+    name: str
+    """As in numcodecs."""
+    codec: Any = None
+    """That of numcodecs. HDF5's filters have none."""
+    element_size: int = 1
+    """For a shuffle."""
 
 
-def _inflate(name: str, data: Any, target: Any) -> None:
-    if (deflate := _libdeflate()) is None or not (state := deflate.libdeflate_alloc_decompressor()):
-        inflater = zlib.decompressobj(15 if name == "zlib" else 31)
-        decode(None, inflater.decompress(data, target.nbytes + 1), target)
-        return require(inflater.eof and not inflater.unused_data, _DAMAGED)
+def bytes_of(array: NDArray[Any]) -> Bytes:
+    """A view of a contiguous array."""
+    return array.reshape(-1, order="A").view(np.uint8)
+
+
+def decode(filters: Sequence[Filter], stored: Stored, target: Bytes) -> None:
+    """The filters are in the order of encoding."""
+    if not filters:
+        return stored.read_into(target)
+    sizes = _decoded_sizes(filters, len(target))
+    data = stored.read()
     try:
-        used, source = ctypes.c_size_t(), np.frombuffer(data, "u1")
-        arguments = source.ctypes.data, len(source), target.ctypes.data, target.nbytes, ctypes.addressof(used), None
-        status = getattr(deflate, f"libdeflate_{name}_decompress_ex")(state, *arguments)
-    finally:
-        deflate.libdeflate_free_decompressor(state)
-    require(status == 0 and used.value == len(source), _DAMAGED)
+        for number in reversed(range(len(filters))):
+            step = filters[number]
+            size = sizes[number]
+            if step.name == "fletcher32":
+                data = _verify_fletcher32(data)
+            elif step.name in _DECODERS and size is not None:
+                decoded = np.empty(size, np.uint8) if number else target
+                _DECODERS[step.name](step, data, decoded)
+                data = decoded
+            else:
+                require(step.codec is not None, "a filter follows the compression")
+                data = _as_bytes(step.codec.decode(data))
+    except (Declined, FutureCancelledError, MemoryError, Warning):
+        raise
+    except Exception as error:
+        # Each codec has its own errors.
+        raise Declined(DAMAGED) from error
+    if data is not target:
+        InMemory(data).read_into(target)
+
+
+def _decoded_sizes(filters: Sequence[Filter], chunk_bytes: int) -> list[int | None]:
+    """The size of what each filter has encoded, as far as that does not depend on the values."""
+    sizes: list[int | None] = []
+    size: int | None = chunk_bytes
+    for step in filters:
+        sizes.append(size)
+        if size is not None and step.name in CHECKSUMS:
+            size += CHECKSUM_BYTES
+        elif step.name != "shuffle":
+            size = None
+    return sizes
+
+
+def _as_bytes(buffer: Any) -> Bytes:
+    return bytes_of(buffer) if isinstance(buffer, np.ndarray) else np.frombuffer(buffer, np.uint8)
+
+
+def _number_at(data: Bytes, start: int, size: int) -> int:
+    return int.from_bytes(data[start : start + size].tobytes(), "little")
 
 
 @functools.cache
-def _libdeflate() -> Any:
-    """Many systems and Conda environments have it. It is two to three times as fast as zlib."""
-    pointer, size = ctypes.c_void_p, ctypes.c_size_t
-    try:
-        deflate = ctypes.CDLL("libdeflate.so.0")
-        deflate.libdeflate_alloc_decompressor.restype = pointer
-        deflate.libdeflate_free_decompressor.argtypes = (pointer,)
-        for function in deflate.libdeflate_zlib_decompress_ex, deflate.libdeflate_gzip_decompress_ex:
-            function.argtypes = pointer, pointer, size, pointer, size, pointer, pointer
-    except (OSError, AttributeError):
+def is_installed(package: str) -> bool:
+    return importlib.util.find_spec(package) is not None
+
+
+def _decode_blosc(_: Filter, data: Bytes, target: Bytes) -> None:
+    import numcodecs
+
+    # The functions of numcodecs accept a target that is too large.
+    require(_number_at(data, 4, 4) == len(target) and _number_at(data, 12, 4) == len(data), DAMAGED)
+    numcodecs.blosc.decompress(data, target)
+
+
+def _decode_lz4(step: Filter, data: Bytes, target: Bytes) -> None:
+    require(_number_at(data, 0, 4) == len(target), DAMAGED)
+    step.codec.decode(data, target)
+
+
+def _decode_bz2(_: Filter, data: Bytes, target: Bytes) -> None:
+    # Python may be built without it.
+    import bz2
+
+    _decode_stream(bz2.BZ2Decompressor(), data, target)
+
+
+def _decode_zstd(_: Filter, data: Bytes, target: Bytes) -> None:
+    if sys.modules.get("numcodecs") is None and is_installed("pyarrow"):
+        # It comes with Dask's data frames, whereas netCDF4 does not bring numcodecs.
+        import pyarrow
+
+        return InMemory(_as_bytes(pyarrow.decompress(data, len(target), "zstd"))).read_into(target)
+    import numcodecs
+
+    if _zstd_content_size(data) == len(target):
+        numcodecs.zstd.decompress(data, target)
+    else:
+        InMemory(_as_bytes(numcodecs.zstd.decompress(data))).read_into(target)
+
+
+def _zstd_content_size(data: Bytes) -> int | None:
+    """RFC 8878, section 3.1.1.1. `None` if the frame states none, or has a dictionary."""
+    descriptor = _number_at(data, 4, 1)
+    is_single_segment = descriptor >> 5 & 1
+    field_size = (is_single_segment, 2, 4, 8)[descriptor >> 6]
+    if not field_size or descriptor & 3:
         return None
-    return deflate
+    return _number_at(data, 6 - is_single_segment, field_size) + 256 * (field_size == 2)
 
 
-def unshuffle(planes: Any, target: Any) -> None:
-    """Undoes HDF5's filter, which stores the first bytes of all elements, then the second ones, and so on."""
-    require(planes.nbytes == target.nbytes and target.itemsize in (1, 2, 4, 8), _DAMAGED)
-    library.load().starling_unshuffle(planes.ctypes.data, target.ctypes.data, target.size, target.itemsize)
+def _decode_stream(decompressor: Any, data: Bytes, target: Bytes) -> None:
+    InMemory(_as_bytes(decompressor.decompress(data, len(target) + 1))).read_into(target)
+    require(decompressor.eof and not decompressor.unused_data, DAMAGED)
+
+
+def _inflate(step: Filter, data: Bytes, target: Bytes) -> None:
+    deflate = _libdeflate()
+    state = None if deflate is None else deflate.libdeflate_alloc_decompressor()
+    if deflate is None or not state:
+        return _decode_stream(zlib.decompressobj(15 if step.name == "zlib" else 31), data, target)
+    used = ctypes.c_size_t()
+    try:
+        inflate = getattr(deflate, f"libdeflate_{step.name}_decompress_ex")
+        status = inflate(state, data.ctypes.data, len(data), target.ctypes.data, len(target), ctypes.byref(used), None)
+    finally:
+        deflate.libdeflate_free_decompressor(state)
+    require(status == 0 and used.value == len(data), DAMAGED)
+
+
+@functools.cache
+def _libdeflate() -> ctypes.CDLL | None:
+    """That of the package `deflate`, or else the system's. It is twice as fast as zlib. The package's own functions
+    cannot decode into an array."""
+    pointer = ctypes.c_void_p
+    size = ctypes.c_size_t
+    for path in filter(None, (stored_arrays.deflate_extension(), "libdeflate.so.0")):
+        try:
+            deflate = ctypes.CDLL(path)
+            deflate.libdeflate_alloc_decompressor.restype = pointer
+            deflate.libdeflate_free_decompressor.argtypes = (pointer,)
+            for function in deflate.libdeflate_zlib_decompress_ex, deflate.libdeflate_gzip_decompress_ex:
+                function.argtypes = pointer, pointer, size, pointer, size, pointer, pointer
+        except (OSError, AttributeError):
+            continue
+        return deflate
+    return None
+
+
+def _unshuffle(step: Filter, planes: Bytes, target: Bytes) -> None:
+    """A shuffle stores the first bytes of all elements, then the second ones, and so on."""
+    require(len(planes) == len(target), DAMAGED)
+    count, rest = divmod(len(target), step.element_size)
+    end = len(target) - rest
+    if step.element_size in (1, 2, 4, 8):
+        library.load().starling_unshuffle(planes.ctypes.data, target.ctypes.data, count, step.element_size)
+    else:
+        target[:end].reshape(count, -1)[...] = planes[:end].reshape(-1, count).T
+    if rest:
+        # HDF5 leaves these bytes of a checksum as they are, and numcodecs refuses them.
+        require(step.codec is None, DAMAGED)
+        target[end:] = planes[end:]
+
+
+def _verify_fletcher32(data: Bytes) -> Bytes:
+    """Returns the data without the checksum at its end."""
+    content = data[:-CHECKSUM_BYTES]
+    require(len(content) and _fletcher32(content) == _number_at(data, len(content), CHECKSUM_BYTES), DAMAGED)
+    return content
+
+
+def _fletcher32(data: Bytes) -> int:
+    """HDF5's checksum has the sum of the big-endian words, and the sum of their running sums.
+
+    In the latter, a word counts as often as its distance from the end. With the words in a table, the sums of the rows
+    and columns give that. Zeros in front change neither sum.
+    """
+    word_count = (len(data) + 1) // 2
+    table = np.zeros((-(-word_count // _FLETCHER_ROW), _FLETCHER_ROW), "<u2")
+    bytes_of(table)[-2 * word_count :][: len(data)] = data
+    rows = table.sum(axis=1, dtype=np.uint32)
+    if not rows.any():
+        return 0
+    columns = table.sum(axis=0, dtype=np.uint32 if len(table) <= _FLETCHER_MODULUS else np.int64)
+    from_later_rows = _FLETCHER_ROW * int(rows % _FLETCHER_MODULUS @ np.arange(len(rows))[::-1])
+    within_rows = int(columns % _FLETCHER_MODULUS @ np.arange(_FLETCHER_ROW, 0, -1))
+    return _fold_swapped(from_later_rows + within_rows) << 16 | _fold_swapped(int(rows.sum()))
+
+
+def _fold_swapped(total: int) -> int:
+    """Under this modulus, a swap of a word's bytes is a product with 256. HDF5 writes the modulus in place of 0."""
+    return total * 256 % _FLETCHER_MODULUS or _FLETCHER_MODULUS
+
+
+_DECODERS: Final[dict[str, Callable[[Filter, Bytes, Bytes], None]]] = {
+    "blosc": _decode_blosc,
+    "bz2": _decode_bz2,
+    "gzip": _inflate,
+    "lz4": _decode_lz4,
+    "shuffle": _unshuffle,
+    "zlib": _inflate,
+    "zstd": _decode_zstd,
+}
+"""Each fills a target of the decoded size."""

@@ -2,59 +2,101 @@
 
 from __future__ import annotations
 
+import bisect
 import itertools
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
+from numpy.typing import NDArray
 
-from starling._blocks.decline import require
+from starling._blocks import positions
+from starling._blocks.decline import Declined, require
+from starling._blocks.positions import EVERYTHING, AxisIndex, Part, Positions
 
 
 class Piece(NamedTuple):
     position: tuple[int, ...]
     """That of the chunk in the grid."""
-    in_chunk: tuple[slice, ...]
+    in_chunk: tuple[AxisIndex, ...]
     in_box: tuple[slice, ...]
 
 
+class _Side(NamedTuple):
+    """A piece along one axis."""
+
+    position: int
+    in_chunk: AxisIndex
+    in_box: slice
+
+
 class Box:
-    """A selection by slices and integers."""
+    """The selected elements, in their stored order and with all axes.
 
-    def __init__(self, index: Any, shape: Sequence[int], chunks: Sequence[int]) -> None:
+    The index has an integer, a slice or a list for each axis, and selects a block. Only `part` of that may be needed.
+    """
+
+    def __init__(self, index: Any, shape: Sequence[int], chunks: Sequence[int], part: Part | None = None) -> None:
         require(type(index) is tuple and len(index) == len(shape) > 0, "the selection lacks axes")
-        require(all(type(it) is slice or isinstance(it, (int, np.integer)) for it in index), "the selection is a list")
-        self.chunks = tuple(chunks)
-        selected = [range(length)[it] for it, length in zip(index, shape, strict=True)]
-        self._ranges = [it if type(it) is range else range(it, it + 1) for it in selected]
-        require(all(it and it.step == 1 for it in self._ranges), "the selection is empty, or has steps")
-        self.shape = tuple(map(len, self._ranges))
-        self.result_shape = tuple(len(it) for it in selected if type(it) is range)
-        require(self.result_shape, "the selection is a scalar")
+        require(not all(map(positions.is_integer, index)), "the selection is a scalar")
+        self._axes: list[Positions] = []
+        self._orders: list[AxisIndex] = []
+        self.result_shape: tuple[int, ...] = ()
+        self.shares_chunks = False
+        """True if the block is at most half of a chunk along an axis, so that other blocks have the rest."""
+        for item, length, chunk_length in zip(index, shape, chunks, strict=True):
+            in_block = positions.selected_by(item, length)
+            if in_block is None:
+                raise Declined("the selection is empty, or invalid")
+            self.shares_chunks |= 2 * len(in_block) <= min(length, chunk_length)
+            selected = in_block
+            if not positions.is_integer(item):
+                if part is not None:
+                    selected = positions.compose(selected, part[len(self.result_shape)])
+                self.result_shape += (len(selected),)
+            # A part ascends, so only the index can reorder.
+            ascends = isinstance(in_block, range) and in_block.step > 0
+            ascending, order = (selected, EVERYTHING) if ascends else positions.sort(selected)
+            self._axes.append(ascending)
+            self._orders.append(order)
+        self.shape = tuple(map(len, self._axes))
+        self._sides = list(map(_split_axis, self._axes, chunks))
+        self.grid = tuple(map(len, self._sides))
+        """The number of pieces along each axis."""
 
-    def pieces(self) -> Iterator[Piece]:
-        axes = []
-        for (start, stop), size in zip(((it.start, it.stop) for it in self._ranges), self.chunks, strict=True):
-            spans = ((at, max(start, at), min(stop, at + size)) for at in range(start - start % size, stop, size))
-            axes.append([(at // size, slice(a - at, b - at), slice(a - start, b - start)) for at, a, b in spans])
-        return (Piece(*zip(*sides, strict=True)) for sides in itertools.product(*axes))
+    @property
+    def is_in_stored_order(self) -> bool:
+        return all(order is EVERYTHING for order in self._orders)
 
-    def origin_of(self, piece: Piece) -> tuple[int, ...]:
-        """The index of the first element of its chunk in the stored array."""
-        return tuple(number * size for number, size in zip(piece.position, self.chunks, strict=True))
+    def pieces(self) -> list[Piece]:
+        return [Piece(*zip(*sides, strict=True)) for sides in itertools.product(*self._sides)]
 
-    def in_array(self, piece: Piece) -> tuple[slice, ...]:
-        sides = zip(self.origin_of(piece), piece.in_chunk, strict=True)
-        return tuple(slice(origin + side.start, origin + side.stop) for origin, side in sides)
+    def read_piece(self, piece: Piece, read_slices: Callable[[tuple[slice, ...]], object]) -> NDArray[Any]:
+        """Takes its elements from a library, which gets only slices without steps."""
+        part = [axis[side] for axis, side in zip(self._axes, piece.in_box, strict=True)]
+        bounds = list(map(positions.bounds_of, part))
+        values = read_slices(tuple(slice(axis.start, axis.stop) for axis in bounds))
+        return positions.crop(np.asarray(values), tuple(map(positions.locate, part, bounds)))
 
-    def read(self, dtype: Any, decode: Callable[[tuple[int, ...], Any], None]) -> Any:
-        """`decode` fills a contiguous array with the chunk at an index. That is the result itself where it can be."""
-        result, scratch = np.empty(self.shape, dtype), None
-        for index, in_chunk, in_box in self.pieces():
-            if (target := result[in_box]).shape == self.chunks and target.flags.c_contiguous:
-                decode(index, target)
-            else:
-                scratch = np.empty(self.chunks, dtype) if scratch is None else scratch
-                decode(index, scratch)
-                target[...] = scratch[in_chunk]
-        return result if self.shape == self.result_shape else result.reshape(self.result_shape)
+    def arrange(self, values: NDArray[Any]) -> NDArray[Any]:
+        """Gives the elements of the box the order and the axes that the index asks for."""
+        if not self.is_in_stored_order:
+            values = np.ascontiguousarray(positions.crop(values, tuple(self._orders)))
+        return values if values.shape == self.result_shape else values.reshape(self.result_shape)
+
+
+def count_chunks(shape: Sequence[int], chunks: Sequence[int]) -> tuple[int, ...]:
+    """Along each axis."""
+    return tuple(-(-length // size) for length, size in zip(shape, chunks, strict=True))
+
+
+def _split_axis(selected: Positions, chunk_length: int) -> list[_Side]:
+    sides = []
+    start = 0
+    while start < len(selected):
+        position = int(selected[start]) // chunk_length
+        origin = position * chunk_length
+        stop = bisect.bisect_left(selected, origin + chunk_length, start)
+        sides.append(_Side(position, positions.as_index(selected[start:stop], origin), slice(start, stop)))
+        start = stop
+    return sides

@@ -59,6 +59,11 @@ class Code:
         return any(instruction.role is Role.COMBINES_PARTIALS for instruction in self.instructions)
 
     @functools.cached_property
+    def selects_from_concatenation(self) -> bool:
+        roles = [instruction.role for instruction in self.instructions]
+        return Role.CONCATENATES in roles and Role.SELECTS in roles[roles.index(Role.CONCATENATES) :]
+
+    @functools.cached_property
     def generated_blocks(self) -> int:
         return sum(instruction.role is Role.GENERATES_BLOCK for instruction in self.instructions)
 

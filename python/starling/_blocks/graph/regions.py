@@ -168,7 +168,8 @@ def _align(regions: Contraction, tasks: _Tasks, aligned: set[int], gathers: set[
 
 
 def _combine_partials(regions: Contraction, tasks: _Tasks, gathers: set[int], limits: Limits) -> None:
-    combining = {form for form in set(tasks.forms) if form is not None and form.code.combines_partials}
+    forms = filter(None, set(tasks.forms))
+    combining = {form for form in forms if form.code.combines_partials or form.code.selects_from_concatenation}
     if not combining or not limits.read_elements:
         return
     is_mergeable = tasks.is_mergeable.tolist()

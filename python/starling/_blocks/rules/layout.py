@@ -11,7 +11,7 @@ from typing import Any, Final
 import numpy as np
 
 from starling._blocks.decline import require
-from starling._blocks.engine import lazy, passes, steps
+from starling._blocks.engine import lazy, passes, steps, unit_axes
 from starling._blocks.engine.lazy import Block, Lazy, LazyList, as_block
 from starling._blocks.rules.declaring import Original, example, pure
 from starling._dask_compat.block_functions import SHUFFLE_MODULE, TASK_SPEC_MODULE
@@ -43,7 +43,10 @@ def getitem(_: Original, block: object, index: tuple[int | slice | None, ...]) -
         type(index) is tuple and all(item is None or type(item) in (int, slice) for item in index),
         "the index is not basic",
     )
-    array = passes.force(as_block(block))
+    block = as_block(block)
+    if type(block) is Lazy and unit_axes.keeps_elements(index, block.shape):
+        return unit_axes.reindex(block, index)
+    array = passes.force(block)
     view = as_block(array[index])
     return lazy.borrow(view) if array.size >= 2 * view.size else view
 
@@ -100,12 +103,18 @@ pure(
     _layout_rule(make_list, lambda _, block: example(block, 1, constructor=list), is_for_any_size=True),
     role=Role.COLLECTS,
 )
-pure("dask.array.chunk", "getitem", _layout_rule(getitem, lambda _, block: example(block, (1, None, slice(1, 3)))))
+pure(
+    "dask.array.chunk",
+    "getitem",
+    _layout_rule(getitem, lambda _, block: example(block, (1, None, slice(1, 3)))),
+    role=Role.SELECTS,
+)
 pure("dask.array.core", "concatenate_axes", _layout_rule(concatenate_axes, lambda _, block: example([[block]], (0, 2))))
 pure(
     "dask.array.core",
     "concatenate_shaped",
     _layout_rule(concatenate_shaped, lambda _, block: example([block, block[:, 1:]], (1, 2, 1))),
+    role=Role.CONCATENATES,
 )
 pure(
     "numpy", "transpose", _layout_rule(transpose, lambda _, block: example(block, axes=(1, 2, 0))), role=Role.KEEPS_SIZE
@@ -119,9 +128,11 @@ pure(
 
 # The other functions that move elements.
 pure("_operator", "getitem")
-pure(SHUFFLE_MODULE, "_getitem")
+pure(SHUFFLE_MODULE, "_getitem", role=Role.SELECTS)
 pure(SHUFFLE_MODULE, "concatenate_arrays")
 pure("dask.array.core", "_np_vindex")
+pure("dask.array.core", "_vindex_merge")
+pure("dask.array.core", "_vindex_slice_and_transpose", role=Role.SELECTS)
 pure("dask.array.core", "concatenate3")
 pure("dask.array.core", "finalize", role=Role.COLLECTS)
 pure("dask.array.overlap", "_trim")

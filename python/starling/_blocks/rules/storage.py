@@ -2,31 +2,36 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+import contextlib
+from collections.abc import Sequence
+from typing import Any, NamedTuple
 
 import numpy as np
 
+from starling._blocks.chunks import xarray_sources
 from starling._blocks.chunks.fetching import task_fetcher
-from starling._blocks.chunks.netcdf_variables import NetcdfChunks
-from starling._blocks.chunks.zarr_arrays import ZarrChunks, class_name
+from starling._blocks.chunks.netcdf.variables import WRAPPERS, NetcdfChunks
+from starling._blocks.chunks.xarray_sources import Decoder
+from starling._blocks.chunks.zarr.reading import ZarrReader
+from starling._blocks.chunks.zarr.writing import ZarrWriter
 from starling._blocks.decline import Declined, StoreFailed, is_dry_run, require, require_values
 from starling._blocks.engine import steps
 from starling._blocks.engine.lazy import Array, Block, DType, as_block
+from starling._blocks.positions import Part, is_integer
 from starling._blocks.rules.declaring import Original, example, pure
-from starling._dask_compat import block_functions
+from starling._blocks.rules.parts import READ_PART, BlockPart
+from starling._dask_compat import block_functions, stored_arrays
 from starling._dask_compat.known_functions import Check, Example, Role, Rule, add_rule, file_functions
-from starling._dask_compat.sources import Repeat, repeat_for
+from starling._dask_compat.sources import Repeat, class_name, repeat_for
 from starling.errors import FutureCancelledError
-
-_NETCDF_WRAPPERS: Final = ("xarray.NetCDF4ArrayWrapper", "xarray.H5NetCDFArrayWrapper")
-_TRANSPARENT_WRAPPERS: Final = ("xarray.ImplicitToExplicitIndexingAdapter", "xarray.CopyOnWriteArray")
 
 
 class Read(NamedTuple):
-    chunks: ZarrChunks | NetcdfChunks
-    selection: Any
-    decoders: list[Callable[[Any], Any]]
+    chunks: ZarrReader | NetcdfChunks
+    selection: object
+    part: Part | None
+    """Set if only a part of the selected block is needed."""
+    decoders: list[Decoder]
     """xarray's functions of the stored values, in the order of their calls."""
     dtype: DType
     """That of the stored values."""
@@ -36,57 +41,57 @@ class Encoded(NamedTuple):
     """The result of a read. Its decoders are calls like any other, with their own rules and counts."""
 
     block: Array
-    decoders: list[Callable[[Any], Any]]
+    decoders: list[Decoder]
 
 
 def plan_read(source: Any, index: Any, asarray: bool = True, lock: Any = None) -> Read:
     require(asarray and not lock, "the read has a lock of the program")
-    require(type(index) is tuple and all(type(item) in (int, slice) for item in index), "the selection is not basic")
+    part = None
+    if type(index) is BlockPart:
+        index, part = index
+    require(_is_basic(index), "the selection is not basic")
     if class_name(source) == "zarr.Array":
-        return Read(ZarrChunks(source), index, [], source.dtype)
-    require(class_name(source) == _TRANSPARENT_WRAPPERS[0], f"the source is a {type(source).__name__}")
-    reason = block_functions.why_unknown("xarray")
-    require(not reason, str(reason))
-    wrapper = source
-    while class_name(wrapper) != "xarray.LazilyIndexedArray":
-        require(
-            class_name(wrapper) in (*_TRANSPARENT_WRAPPERS, "xarray.ElementwiseFunctionArray"),
-            f"xarray reads through a {type(wrapper).__name__}",
-        )
-        wrapper = wrapper.array
-    # Only now is it known that indexing reads nothing.
-    wrapper = source[index]
-    decoders: list[Callable[[Any], Any]] = []
-    while class_name(wrapper) != "xarray.LazilyIndexedArray":
-        if class_name(wrapper) not in _TRANSPARENT_WRAPPERS:
-            decoders.insert(0, wrapper.func)
-        wrapper = wrapper.array
-    backend = wrapper.array
+        is_reversed = any(type(item) is slice and (item.step or 1) < 0 for item in index)
+        require(not is_reversed, "zarr-python refuses a negative step")
+        return Read(ZarrReader(source), index, part, [], source.dtype)
+    unwrapped = xarray_sources.unwrap(source)
+    backend = unwrapped.backend
+    chunks: ZarrReader | NetcdfChunks
     if class_name(backend) == "xarray.ZarrArrayWrapper":
-        return Read(ZarrChunks(block_functions.zarr_array_of(backend)), wrapper.key.tuple, decoders, backend.dtype)
-    require(class_name(backend) in _NETCDF_WRAPPERS, f"xarray reads through a {type(backend).__name__}")
-    return Read(NetcdfChunks(backend), wrapper.key.tuple, decoders, backend.dtype)
+        chunks = ZarrReader(stored_arrays.zarr_array_of(backend))
+    else:
+        require(class_name(backend) in WRAPPERS, f"xarray reads through a {type(backend).__name__}")
+        chunks = NetcdfChunks(backend)
+    return Read(chunks, unwrapped.index_in_backend(index), part, unwrapped.decoders, backend.dtype)
+
+
+def _is_basic(index: object) -> bool:
+    return type(index) is tuple and all(type(item) is slice or is_integer(item) for item in index)
+
+
+def split_decoders(args: Sequence[object]) -> tuple[Sequence[object], list[Decoder]]:
+    """For a read that is left to its library: the arguments for the stored values, and what decodes those."""
+    with contextlib.suppress(Declined):
+        require(len(args) == 2, "the read has options")
+        source, index = args
+        unwrapped = xarray_sources.unwrap(source)
+        if unwrapped.decoders and all(map(xarray_sources.is_elementwise, unwrapped.decoders)):
+            return [unwrapped.stored, index], unwrapped.decoders
+    return args, []
 
 
 def announce(*args: Any) -> bool:
     """Announces a read to the task's fetcher. False if its source is not fetched ahead."""
     try:
         plan = plan_read(*args)
-        return isinstance(plan.chunks, ZarrChunks) and plan.chunks.announce(plan.selection)
+        if plan.chunks.is_remote:
+            plan.chunks.announce(plan.selection, plan.part)
+        return plan.chunks.is_remote
     except FutureCancelledError:
         raise
     except Exception:
         # The read itself fails again, and then leaves it to the original.
         return False
-
-
-def is_remote(*args: Any) -> bool:
-    """True for a read whose chunks are fetched ahead."""
-    try:
-        chunks = plan_read(*args).chunks
-    except Exception:
-        return False
-    return isinstance(chunks, ZarrChunks) and chunks.is_remote
 
 
 def read(_: Original, source: Any, index: Any, asarray: bool = True, lock: object = None) -> Encoded:
@@ -102,12 +107,9 @@ def read(_: Original, source: Any, index: Any, asarray: bool = True, lock: objec
 def _read_directly(source: Any, index: Any, asarray: bool, lock: object) -> Encoded:
     plan = plan_read(source, index, asarray, lock)
     if not is_dry_run():
-        return Encoded(plan.chunks.read(plan.selection), plan.decoders)
-    plan.chunks.check_read(plan.selection)
-    if isinstance(plan.chunks, NetcdfChunks):
-        require_values(False, "a chunk is missing or uncompressed, or that xarray has the file open in that process")
-    shape = np.broadcast_to(False, source.shape)[index].shape
-    return Encoded(np.zeros(shape, plan.dtype), plan.decoders)
+        return Encoded(plan.chunks.read(plan.selection, plan.part), plan.decoders)
+    box = plan.chunks.check_read(plan.selection, plan.part)
+    return Encoded(np.zeros(box.result_shape, plan.dtype), plan.decoders)
 
 
 def _mask(_: Original, block: Block, encoded_fill_values: Any, decoded_fill_value: Any, dtype: Any) -> Block:
@@ -138,21 +140,24 @@ def write(
     lock: Any,
     return_stored: bool,
     load_stored: bool,
-) -> None:
-    require(not lock, "the write has a lock")
-    require(not return_stored, "the write returns what it has stored")
+) -> object:
+    require(not (return_stored and load_stored), "the write returns what it has stored")
     require(index, "the block is a scalar")
     selection = block_functions.helper_of(original, "fuse_slice")(region, index) if region else index
-    chunks = ZarrChunks(target)
+    writer = ZarrWriter(target)
+    # Icechunk collects the changes from each task's copy of the array.
+    result = target if return_stored else None
     if is_dry_run():
-        chunks.check_write(selection, as_block(block))
-        return require_values(False, "a chunk has only the fill value")
+        writer.check_write(selection, as_block(block))
+        require_values(False, "a chunk has only the fill value")
+        return result
     try:
-        chunks.write(selection, block)
-    except Declined:
+        writer.write(selection, as_block(block), lock)
+    except (Declined, StoreFailed):
         raise
     except Exception as error:
         raise StoreFailed(error) from error
+    return result
 
 
 def _write_example(_: Original, block: Array) -> Example:
@@ -176,7 +181,7 @@ def _write_example(_: Original, block: Array) -> Example:
     return Example([block, target, index], options, read_back=lambda: target[:])
 
 
-for _reader in file_functions.READERS:
+for _reader in *file_functions.READERS, READ_PART:
     if _reader.role is Role.READS_BLOCK:
         add_rule(_reader, Rule(read, Check.FIRST_BLOCK, is_for_any_size=True))
 add_rule(file_functions.STORE_BLOCK, Rule(write, _write_example, helpers=("fuse_slice",)))

@@ -49,6 +49,9 @@ class Role(enum.Enum):
     """It turns labels into codes. Tasks with the same labels share one call."""
     COMBINES_PARTIALS = enum.auto()
     """It may join the tasks of the partial results that it takes."""
+    CONCATENATES = enum.auto()
+    SELECTS = enum.auto()
+    """A task that concatenates and then selects may join those of its blocks, so that the selection reaches them."""
     COLLECTS = enum.auto()
     """It only puts its arguments into a container, or into the final result. Reports leave it out."""
 

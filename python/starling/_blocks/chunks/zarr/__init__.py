@@ -1,0 +1,1 @@
+"""Reads and writes Zarr arrays without the pipeline of zarr-python, which copies chunks between threads."""
