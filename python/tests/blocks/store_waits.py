@@ -16,6 +16,7 @@ import icechunk
 import numpy as np
 import obstore
 import pandas as pd
+import pyarrow.fs
 import pytest
 import s3fs
 import xarray as xr
@@ -261,6 +262,21 @@ def test_a_store_that_throttles_gets_fewer_requests(client, store, library):
     store.intercept = lambda request: (next(numbers) == 3 or request.in_flight > 2) and 503
     np.testing.assert_array_equal(result.compute(), VALUES)
     assert client.submit(lambda: throttling.throttle._lowered_to, pure=False).result() <= 8
+
+
+def test_a_stalled_task_without_a_slot_still_gets_a_copy(store):
+    parquet_job(store)
+    keys = {"access_key": CREDENTIAL, "secret_key": CREDENTIAL, "region": "us-east-1"}
+    file_system = pyarrow.fs.S3FileSystem(endpoint_override=store.url, request_timeout=600, **keys)
+    rows = dd.read_parquet("data/rows", filesystem=file_system).optimize()
+    released = threading.Event()
+    numbers = itertools.count()
+    store.intercept = lambda request: request.method == "GET" and next(numbers) == 0 and not released.wait()
+    try:
+        with dask.annotate(speculative=True):
+            np.testing.assert_array_equal(rows.compute().v, VALUES.ravel())
+    finally:
+        released.set()
 
 
 def test_a_task_may_wait_for_the_cluster_after_its_read(store):

@@ -36,6 +36,9 @@ _CANCEL_SECONDS: Final = 0.5
 _PAUSE_SECONDS: Final = 0.01
 """After so long without a task, the next one probably belongs to another computation."""
 _ARRAYS_MAX: Final = 4096
+_WRITTEN_SECONDS: Final = 2.0
+"""An array that has had no write for so long is complete, like an intermediate result that the job reads back."""
+_MEMORY_POLL_SECONDS: Final = 0.05
 
 
 class State(enum.Enum):
@@ -78,8 +81,9 @@ class Turns:
         self._period = 0
         self._ended_at = 0.0
         self._is_watching = False
-        # The arrays of this period, each with whether it is written. The latest comes last.
-        self._arrays: dict[tuple[str, bool], None] = {}
+        # The times of this period's last accesses, by array and whether they wrote. The latest comes last.
+        self._arrays: dict[tuple[str, bool], float] = {}
+        self._has_memory_until = 0.0
 
     def current(self) -> Task | None:
         return self._tasks.get(threading.get_ident())
@@ -114,14 +118,15 @@ class Turns:
             return False
         with self._lock:
             self._arrays.pop((access.array, access.writes), None)
-            self._arrays[access.array, access.writes] = None
+            self._arrays[access.array, access.writes] = time.monotonic()
             if len(self._arrays) > _ARRAYS_MAX:
                 del self._arrays[next(iter(self._arrays))]
-            if (access.array, not access.writes) not in self._arrays:
+            opposite_at = self._arrays.get((access.array, not access.writes))
+            if opposite_at is None:
                 return False
-            while any(_waits_for(task, access.array) for task in self._tasks.values()):
+            while any(_conflicts(task, access) for task in self._tasks.values()):
                 self._wait_ended.wait(_POLL_SECONDS)
-            return True
+            return access.writes or time.monotonic() - opposite_at < _WRITTEN_SECONDS
 
     def leave(self, task: Task, access: RemoteAccess) -> None:
         """Passes on the turn until :meth:`resume`."""
@@ -218,7 +223,11 @@ class Turns:
         held_bytes = task.held_bytes + sum(other.held_bytes for other in self._tasks.values())
         if held_bytes > depth.budget_bytes(task.block_bytes or task.history.block_bytes, self._memory_share):
             return False
-        return not depth.is_short_of_memory(self._memory_share)
+        if time.monotonic() > self._has_memory_until:
+            if depth.is_short_of_memory(self._memory_share):
+                return False
+            self._has_memory_until = time.monotonic() + _MEMORY_POLL_SECONDS
+        return True
 
     def _give_up_slot(self, task: Task) -> None:
         task.has_slot = False
@@ -264,5 +273,7 @@ def _wait_for_turn(task: Task) -> None:
         raise FutureCancelledError
 
 
-def _waits_for(task: Task, array: str) -> bool:
-    return task.state is State.WAITING and task.access is not None and task.access.array == array
+def _conflicts(task: Task, access: RemoteAccess) -> bool:
+    if task.state is not State.WAITING or task.access is None:
+        return False
+    return task.access.array == access.array and (task.access.writes or access.writes)
