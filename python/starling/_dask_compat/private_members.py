@@ -90,3 +90,8 @@ def complete_index_engine(index: Any) -> dict[str, Any]:
     # Once these are known, a search changes nothing in the engine, and so is thread-safe.
     _ = index._engine.is_unique, index._engine.is_monotonic_increasing, index.inferred_type
     return {name: index._cache[name] for name in ("_engine", "inferred_type") if name in index._cache}
+
+
+def path_in_file_system(fs: Any, path: Any) -> str:
+    """The path without its protocol, as a file system of fsspec uses it."""
+    return str(fs._strip_protocol(path))

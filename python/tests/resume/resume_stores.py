@@ -413,6 +413,18 @@ def test_to_hdf_starts_over_or_appends_once(runs: Runs, tmp_path: Path) -> None:
     assert len(pd.read_hdf(file)) == 8
 
 
+def test_to_hdf_with_a_file_for_each_partition_has_no_row_twice(runs: Runs, tmp_path: Path) -> None:
+    def program() -> None:
+        test_resume_files.costly(runs, test_resume_files.rows()).to_hdf(tmp_path / "*.h5", "/rows")
+
+    runs.crash(program, 3)
+    runs.run(program)
+    assert [len(pd.read_hdf(file)) for file in tmp_path.glob("*.h5")] == [2] * 4
+    test_resume_files.rows().to_hdf(tmp_path / "1.h5", key="checked")
+    with pytest.raises(ResumeError, match=r"1\.h5 in an earlier run"):
+        runs.run(program)
+
+
 def test_tasks_that_write_regions_themselves_run_again(runs: Runs, store: Store) -> None:
     url, options, work = (store / "out").encode(), store.options, runs.work
 

@@ -15,7 +15,8 @@ from typing import Any
 from starling._resume.dask_io.location import Location
 from starling._resume.dask_io.targets import Mode, Target, WriteCall
 from starling._resume.dask_io.writer_context import WriterContext
-from starling._resume.summary import START_OVER
+from starling._resume.effects.take_back import OTHER_WRITER
+from starling._resume.summary import START_OVER, repeated_effects
 from starling.errors import ResumeError
 
 
@@ -54,7 +55,7 @@ def write_hdf(context: WriterContext, write: Callable[..., Any], call: BoundArgu
         import pandas as pd
 
         counts, pattern = [], "/" + glob.escape(arguments["key"].strip("/")).replace("[*]", "*")
-        for path in glob.glob(glob.escape(file.path).replace("[*]", "*")):
+        for path in _expand(file):
             # PyTables refuses a second mode for a file that the program has open.
             with pd.HDFStore(path, "a" if isinstance(arguments["path"], pd.HDFStore) else "r") as store:
                 counts += [store.get_storer(key).nrows or 0 for key in fnmatch.filter(store.keys(), pattern)]
@@ -62,8 +63,39 @@ def write_hdf(context: WriterContext, write: Callable[..., Any], call: BoundArgu
 
     if arguments["append"] and arguments["mode"] != "w":
         return _append_once(context, target, count_rows, "rows", write, call)
+    # With one key in several files, Dask appends to all but the first, even without `append`.
+    if "*" in file.path and "*" not in arguments["key"] and arguments["mode"] != "w" and not target.is_truncated:
+        _prepare_hdf_files(context, target, _expand(file), count_rows)
     target.is_truncated = True
     return write(*call.args, **call.kwargs)
+
+
+def _expand(pattern: Location) -> list[str]:
+    return glob.glob(glob.escape(pattern.path).replace("[*]", "*"))
+
+
+def _prepare_hdf_files(context: WriterContext, target: Target, paths: list[str], count_rows: Callable[[], int]) -> None:
+    """Takes back the files that an earlier run has created. What it has added to older ones stays."""
+    job = context.job
+    if not target.earlier_flags:
+        target.set_flags("existed" if paths else "created")
+        return
+    ownership = job.files.ownership
+    written = {}
+    for file in map(Location, paths):
+        stamp = file.stamp()
+        if stamp is not None and ownership.has_written(file):
+            written[file.path] = ownership.owns(file, stamp) and not target.may_be_of_original
+    if "created" not in target.earlier_flags:
+        if written and count_rows() > 0:
+            job.policy.warn_of_repetition(written)
+        return
+    foreign = [path for path, is_own in written.items() if not is_own]
+    if foreign and not job.options.resume_anyway:
+        raise repeated_effects(foreign, OTHER_WRITER)
+    for path in written.keys() - foreign:
+        job.copies.take(path)
+    job.copies.report()
 
 
 def write_sql(context: WriterContext, write: Callable[..., Any], call: BoundArguments) -> Any:

@@ -7,7 +7,7 @@ import functools
 import types
 from typing import Any, Final, Protocol
 
-from starling._dask_compat import import_hooks
+from starling._dask_compat import import_hooks, private_members
 from starling._resume.dask_io.location import Location
 from starling._resume.observing.observer import observing, running
 
@@ -52,7 +52,7 @@ def _wrap_open(fsspec: types.ModuleType) -> None:
 
 
 def _report_open(_frame: types.FrameType, fs: Any, path: Any, mode: str) -> None:
-    file = Location.of(fs._strip_protocol(path), fs)
+    file = Location.of(private_members.path_in_file_system(fs, path), fs)
     is_manifest = "/.starling-" in file.path
     if is_manifest or ("x" in mode and file.stamp() is not None):
         return
