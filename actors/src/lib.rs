@@ -3,14 +3,16 @@
 //! An actor turns a link's messages into events, feeds them to its state machine, and performs the effects. It makes no
 //! decisions. [`Node`] is one node of a cluster. The client, [`Cluster`], is re-exported from `starling-client`.
 //!
-//! The modules build on each other in this order: `data_dir`, `node_config`, `node`, `embedded`. Each imports only
-//! modules that are named before it.
+//! The modules build on each other in this order: `data_dir`, `node_config`, `metrics`, `node`, `embedded`. Each
+//! imports only modules that are named before it.
 
 // Programs can name this crate's public types, so new ones must be able to grow.
 #![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 
 mod data_dir;
 mod embedded;
+#[doc(hidden)]
+pub mod metrics;
 mod node;
 mod node_config;
 #[cfg(test)]

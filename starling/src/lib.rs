@@ -179,7 +179,7 @@ pub mod entities {
     pub use starling_entities::{
         Accepts, AdminError, Context, DeadLetter, Durable, Encoded, Entities, Entity, EntityAdmin, EntityError,
         EntityHost, EntityLoad, EntityOverview, EntityRef, EntityStats, EntityTypeOverview, Epoch, Handler, MessageId,
-        Registered, StoredEntity, StoredState, Subscription, TestEntities, Topic,
+        Registered, RetriedLetters, StoredEntity, StoredState, Subscription, TestEntities, Topic,
     };
 }
 #[cfg(feature = "entities")]

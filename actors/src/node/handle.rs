@@ -19,6 +19,8 @@ use starling_link::{Leaders, NodeLog, NodeStatus, ServedDashboard};
 #[derive(Clone)]
 pub struct NodeHandle {
     pub(super) mesh: Mesh,
+    #[cfg(feature = "entities")]
+    pub(super) entities: starling_entities::Entities,
     pub(super) leaders: Leaders,
     pub(super) leader_health: LeaderHealth,
     pub(super) quorum_member: Option<QuorumMember>,
@@ -39,7 +41,16 @@ impl NodeHandle {
 
     /// As [`Node::status`](super::Node::status).
     pub fn status(&self) -> NodeStatus {
-        super::status::gather(&self.mesh, self.node_client.name(), &self.leaders, self.quorum_member.as_ref(), None)
+        let status = super::status::gather(
+            &self.mesh,
+            self.node_client.name(),
+            &self.leaders,
+            self.quorum_member.as_ref(),
+            None,
+        );
+        #[cfg(feature = "entities")]
+        let status = super::entities::with_clock_skews(status, &self.entities);
+        status
     }
 
     pub(super) fn has_leader(&self) -> bool {
@@ -66,7 +77,12 @@ impl NodeHandle {
     /// # Errors
     /// The reason why the cluster needs the node.
     pub fn check_safe_to_stop(&self) -> Result<(), UnsafeToStop> {
-        self.quorum_member.as_ref().map_or(Ok(()), QuorumMember::check_safe_to_stop)
+        self.quorum_member.as_ref().map_or(Ok(()), QuorumMember::check_safe_to_stop)?;
+        #[cfg(feature = "entities")]
+        if let Some(type_name) = self.entities.last_hosted_type() {
+            return Err(UnsafeToStop::LastHost { type_name });
+        }
+        Ok(())
     }
 
     /// The last warnings and errors of these nodes, with the time that each took to answer. Does not need a leader.

@@ -123,6 +123,13 @@ impl LinkAcceptor {
             (Ok(Hello::Status), _) => {
                 let quorum_member = self.quorum_member.as_ref();
                 let status = super::status::query_status(&self.mesh, &self.name, &self.leaders, quorum_member);
+                #[cfg(feature = "entities")]
+                let status = async {
+                    match &self.entities {
+                        Some(service) => super::entities::with_clock_skews(status.await, service.entities()),
+                        None => status.await,
+                    }
+                };
                 return question::answer(link, status).await;
             }
             (Ok(Hello::Commits), _) => {

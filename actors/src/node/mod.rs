@@ -186,7 +186,10 @@ impl Node {
     /// The state of the cluster as this node sees it.
     pub fn status(&self) -> NodeStatus {
         let NodeParts { mesh, name, leaders, quorum_member, .. } = self.parts();
-        status::gather(mesh, name, leaders, quorum_member.as_ref(), None)
+        let status = status::gather(mesh, name, leaders, quorum_member.as_ref(), None);
+        #[cfg(feature = "entities")]
+        let status = entities::with_clock_skews(status, self.entities());
+        status
     }
 
     /// True if this node knows a leader that is still a member of the mesh.
@@ -205,7 +208,7 @@ impl Node {
     }
 
     /// Succeeds if the cluster keeps a majority of voters with all its state when this node [shuts down](Node::shutdown)
-    /// now.
+    /// now, and other hosts can serve its entities.
     ///
     /// # Errors
     /// The reason why the cluster needs the node.
@@ -230,6 +233,8 @@ impl Node {
         let (mesh, leaders, quorum_member) = (mesh.clone(), leaders.clone(), quorum_member.clone());
         NodeHandle {
             mesh,
+            #[cfg(feature = "entities")]
+            entities: self.entities().clone(),
             leaders,
             quorum_member,
             node_client: node_client.clone(),

@@ -22,7 +22,7 @@ pub enum NotReady {
     Stalled,
 }
 
-/// The reason why the cluster would have no leader without a node.
+/// The reason why the cluster needs a node.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum UnsafeToStop {
@@ -43,6 +43,13 @@ pub enum UnsafeToStop {
         others: usize,
         /// The number that a leader needs.
         needed: usize,
+    },
+    /// No other node has a program for some entities of this one.
+    #[error("no other host could serve all entities of the type {type_name:?} now: start one with this node's version")]
+    #[non_exhaustive]
+    LastHost {
+        /// The name of their type.
+        type_name: String,
     },
 }
 

@@ -8,9 +8,10 @@ use futures::TryStreamExt;
 use serde_json::{Value, json};
 use starling_actors::{admin_of, recover, restore, restore_replacing};
 use starling_core::ids::NodeId;
-use starling_entities::{DeadLetter, Encoded, EntityAdmin, EntityOverview, StoredEntity};
+use starling_entities::{DeadLetter, Encoded, EntityAdmin, EntityOverview, RetriedLetters, StoredEntity};
 use starling_runtime::command::command_name;
 
+use super::cbor_json::json_of;
 use super::connect::connect;
 use super::connection::ConnectionOptions;
 use super::table_format::{Align, sanitize, table};
@@ -18,7 +19,6 @@ use super::{CliError, block_on, print, print_text};
 
 /// The options of `node entities`.
 #[derive(Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
 pub(super) struct EntitiesOptions {
     #[command(subcommand)]
     command: Option<EntitiesCommand>,
@@ -37,8 +37,8 @@ enum EntitiesCommand {
     Delete(Connected<EntityArguments>),
     /// List the messages and reminders that are set aside, as a JSON object per line.
     DeadLetters(Connected<NoArguments>),
-    /// Deliver a dead letter again.
-    Retry(Connected<LetterArgument>),
+    /// Deliver a dead letter again, or all failed posts.
+    Retry(Connected<RetryArguments>),
     /// Delete a dead letter.
     Discard(Connected<LetterArgument>),
     /// Host a new version of a type although some nodes have an earlier one. This cannot be undone.
@@ -102,6 +102,19 @@ struct VersionArguments {
 }
 
 #[derive(Debug, Args)]
+struct RetryArguments {
+    /// The id of the dead letter.
+    #[arg(required_unless_present = "all", conflicts_with_all = ["all", "type_name"])]
+    id: Option<String>,
+    /// Retry all failed posts, the oldest first. Messages that have crashed a process stay.
+    #[arg(long)]
+    all: bool,
+    /// With --all: only the posts to this entity type.
+    #[arg(long = "type", value_name = "TYPE")]
+    type_name: Option<String>,
+}
+
+#[derive(Debug, Args)]
 struct LetterArgument {
     /// The id of the dead letter.
     id: String,
@@ -117,37 +130,42 @@ struct FileArgument {
 pub(super) fn entities(options: &EntitiesOptions) -> Result<(), CliError> {
     let Some(command) = &options.command else { return overview(&options.connection) };
     match command {
-        EntitiesCommand::Keys(command) => command.run(async |admin, TypeArgument { type_name }| {
+        EntitiesCommand::Keys(command) => command.run(options, async |admin, TypeArgument { type_name }| {
             let mut keys = admin.keys(type_name);
+            let mut is_empty = true;
             while let Some(key) = keys.try_next().await? {
                 print(format_args!("{}", Value::from(key)))?;
+                is_empty = false;
             }
-            Ok(())
+            if is_empty { check_type(&admin, type_name).await } else { Ok(()) }
         }),
-        EntitiesCommand::Show(command) => command.run(async |admin, entity| {
-            let stored = admin.show(&entity.of.type_name, &entity.key).await?;
-            print(format_args!("{:#}", stored_json(stored.ok_or_else(|| entity.not_found())?)))
-        }),
-        EntitiesCommand::Delete(command) => command.run(async |admin, entity| {
-            admin.delete(&entity.of.type_name, &entity.key).await?.then_some(()).ok_or_else(|| entity.not_found())
-        }),
-        EntitiesCommand::DeadLetters(command) => command.run(async |admin, _| {
+        EntitiesCommand::Show(command) => {
+            command.run(options, async |admin, entity| match admin.show(&entity.of.type_name, &entity.key).await? {
+                Some(stored) => print(format_args!("{:#}", stored_json(stored))),
+                None => entity.report_missing(&admin).await,
+            })
+        }
+        EntitiesCommand::Delete(command) => {
+            command.run(options, async |admin, entity| match admin.delete(&entity.of.type_name, &entity.key).await? {
+                true => Ok(()),
+                false => entity.report_missing(&admin).await,
+            })
+        }
+        EntitiesCommand::DeadLetters(command) => command.run(options, async |admin, _| {
             let mut letters = admin.dead_letters();
             while let Some(letter) = letters.try_next().await? {
                 print(format_args!("{}", letter_json(letter)))?;
             }
             Ok(())
         }),
-        EntitiesCommand::Retry(command) => {
-            command.run(async |admin, letter| letter.found(admin.retry(&letter.id).await?))
-        }
+        EntitiesCommand::Retry(command) => command.run(options, retry),
         EntitiesCommand::Discard(command) => {
-            command.run(async |admin, letter| letter.found(admin.discard(&letter.id).await?))
+            command.run(options, async |admin, letter| check_letter(&letter.id, admin.discard(&letter.id).await?))
         }
-        EntitiesCommand::AcceptVersion(command) => {
-            command.run(async |admin, version| Ok(admin.accept_version(&version.of.type_name, version.number).await?))
-        }
-        EntitiesCommand::Backup(command) => command.run(async |admin, FileArgument { file }| {
+        EntitiesCommand::AcceptVersion(command) => command.run(options, async |admin, version| {
+            Ok(admin.accept_version(&version.of.type_name, version.number).await?)
+        }),
+        EntitiesCommand::Backup(command) => command.run(options, async |admin, FileArgument { file }| {
             let bytes = bytesize::ByteSize(admin.backup(file).await?);
             print(format_args!("wrote {bytes} to {}", file.display()))
         }),
@@ -162,9 +180,13 @@ pub(super) fn entities(options: &EntitiesOptions) -> Result<(), CliError> {
 }
 
 impl<T: Args> Connected<T> {
-    fn run(&self, command: impl AsyncFnOnce(EntityAdmin, &T) -> Result<(), CliError>) -> Result<(), CliError> {
+    fn run(
+        &self,
+        outer: &EntitiesOptions,
+        command: impl AsyncFnOnce(EntityAdmin, &T) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
         block_on(async {
-            let cluster = connect(&self.connection).await?;
+            let cluster = connect(&merge_options(&outer.connection, &self.connection)).await?;
             let outcome = command(admin_of(&cluster), &self.arguments).await;
             cluster.shutdown().await;
             outcome
@@ -172,21 +194,54 @@ impl<T: Args> Connected<T> {
     }
 }
 
-impl EntityArguments {
-    fn not_found(&self) -> CliError {
-        CliError::NoSuchEntity(
-            format!("nothing is stored for {} {:?}", sanitize(&self.of.type_name), self.key),
-            "keys TYPE",
-        )
+/// The options before and after a subcommand. The later ones take precedence.
+fn merge_options(before: &ConnectionOptions, after: &ConnectionOptions) -> ConnectionOptions {
+    let secret_file = after.secret_file.clone().or_else(|| before.secret_file.clone());
+    ConnectionOptions {
+        join: [&after.join[..], &before.join].concat(),
+        scheduler_file: after.scheduler_file.clone().or_else(|| before.scheduler_file.clone()),
+        insecure: after.insecure || (before.insecure && secret_file.is_none()),
+        secret_file,
+        config: after.config.clone().or_else(|| before.config.clone()),
     }
 }
 
-impl LetterArgument {
-    fn found(&self, is_found: bool) -> Result<(), CliError> {
-        is_found
-            .then_some(())
-            .ok_or_else(|| CliError::NoSuchEntity(format!("there is no dead letter {:?}", self.id), "dead-letters"))
+impl EntityArguments {
+    /// Fails with the reason why nothing is stored.
+    async fn report_missing(&self, admin: &EntityAdmin) -> Result<(), CliError> {
+        check_type(admin, &self.of.type_name).await?;
+        let problem = format!("nothing is stored for {} {:?}", sanitize(&self.of.type_name), self.key);
+        Err(CliError::NoSuchEntity(problem, "keys TYPE"))
     }
+}
+
+/// Fails for a type that is neither hosted nor stored.
+async fn check_type(admin: &EntityAdmin, name: &str) -> Result<(), CliError> {
+    let known: Vec<String> = admin.overview().await?.types.into_iter().map(|entity_type| entity_type.name).collect();
+    // The overview lacks a type that only nodes of protocol 11 have hosted.
+    if known.iter().any(|other| other == name) || admin.keys(name).try_next().await?.is_some() {
+        return Ok(());
+    }
+    Err(CliError::NoSuchEntityType { name: name.to_owned(), known })
+}
+
+fn check_letter(id: &str, is_found: bool) -> Result<(), CliError> {
+    is_found
+        .then_some(())
+        .ok_or_else(|| CliError::NoSuchEntity(format!("there is no dead letter {id:?}"), "dead-letters"))
+}
+
+async fn retry(admin: EntityAdmin, arguments: &RetryArguments) -> Result<(), CliError> {
+    if let Some(id) = &arguments.id {
+        return check_letter(id, admin.retry(id).await?);
+    }
+    if let Some(type_name) = &arguments.type_name {
+        check_type(&admin, type_name).await?;
+    }
+    let RetriedLetters { retried, skipped, .. } = admin.retry_all(arguments.type_name.as_deref()).await?;
+    print(format_args!(
+        "retried: {retried}; skipped, since they have crashed a process or are applied in part: {skipped}"
+    ))
 }
 
 fn print_next_steps(data_dir: &std::path::Path) -> Result<(), CliError> {
@@ -224,6 +279,13 @@ fn format_overview(overview: &EntityOverview, name_of: impl Fn(NodeId) -> String
         if entity_type.hosts.is_empty() {
             notes +=
                 &format!("no node hosts {:?}, whose states have version {} or earlier\n", name, entity_type.version);
+        }
+        let stored = entity_type.stored_version;
+        if entity_type.hosts.iter().any(|host| host.version < stored) {
+            notes += &format!(
+                "some entities of {name:?} may have version {stored} already, and cannot be rolled back: only hosts of \
+                 that version serve them\n"
+            );
         }
         if let Some(latest) =
             entity_type.hosts.iter().map(|host| host.version).max().filter(|latest| *latest > entity_type.version)
@@ -271,9 +333,9 @@ fn letter_json(letter: DeadLetter) -> Value {
     })
 }
 
-/// JSON cannot express all of CBOR, such as a map whose keys are lists.
+/// Bytes that do not decode are shown in hexadecimal.
 fn to_json(encoded: &Encoded) -> Value {
-    let value = encoded.decode::<ciborium::Value>().ok().and_then(|value| serde_json::to_value(value).ok());
+    let value = encoded.decode::<ciborium::Value>().ok().map(|value| json_of(&value));
     value.unwrap_or_else(
         || json!({ "cbor": encoded.as_bytes().iter().map(|byte| format!("{byte:02x}")).collect::<String>() }),
     )
@@ -283,4 +345,33 @@ fn time_text(time: SystemTime) -> String {
     // It has no form for later years.
     let latest = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(253_402_300_799);
     humantime::format_rfc3339_seconds(time.min(latest)).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_entities::{EntityHost, EntityTypeOverview};
+
+    use super::*;
+
+    #[test]
+    fn options_may_precede_the_subcommand_and_a_retry_names_its_letters() {
+        let parses = |line: &str| crate::check(["node", "entities"].into_iter().chain(line.split(' '))).is_ok();
+        assert_eq!(["--join a keys cart", "retry 1-1", "retry --all --type cart"].map(parses), [true; 3]);
+        assert_eq!(["retry", "retry 1-1 --all", "retry --type cart"].map(parses), [false; 3]);
+    }
+
+    #[test]
+    fn the_overview_says_when_a_rollback_would_leave_entities_behind() {
+        let warns = |stored_version| {
+            let mut host = EntityHost::default();
+            host.version = 1;
+            let mut cart = EntityTypeOverview::default();
+            cart.hosts.push(host);
+            cart.stored_version = stored_version;
+            let mut overview = EntityOverview::default();
+            overview.types.push(cart);
+            format_overview(&overview, |node| node.to_string()).contains("cannot be rolled back")
+        };
+        assert_eq!([1, 2].map(warns), [false, true]);
+    }
 }

@@ -23,6 +23,8 @@ use starling_runtime::task::{ClientError, JsonCallError, JsonResultError};
 mod access;
 mod actors;
 mod autoscale;
+#[cfg(feature = "entities")]
+mod cbor_json;
 mod client;
 mod config;
 mod connect;
@@ -281,6 +283,9 @@ enum CliError {
     #[cfg(feature = "entities")]
     #[error("{0}: `{command} entities {1}` lists them", command = command_name())]
     NoSuchEntity(String, &'static str),
+    #[cfg(feature = "entities")]
+    #[error("the cluster has no entity type {name:?}: it has {known:?}")]
+    NoSuchEntityType { name: String, known: Vec<String> },
     #[error("--bootstrap-together needs the addresses of the first nodes: give each by --join, this node's too")]
     BootstrapWithoutJoin,
     #[error(transparent)]
@@ -359,7 +364,7 @@ impl CliError {
             #[cfg(feature = "dashboard")]
             CliError::AccessRevoked(_) | CliError::NoDashboard => FAILURE,
             #[cfg(feature = "entities")]
-            CliError::Entities(_) | CliError::NoSuchEntity(..) => FAILURE,
+            CliError::Entities(_) | CliError::NoSuchEntity(..) | CliError::NoSuchEntityType { .. } => FAILURE,
             CliError::Ssh(error) if error.is_usage() => USAGE,
             CliError::Launch(error) if error.is_usage() => USAGE,
             #[cfg(feature = "manual")]

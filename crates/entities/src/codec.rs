@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
+use ciborium::Value;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -53,4 +54,23 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
         Error::RecursionLimitExceeded => "it is nested too deeply".to_owned(),
         Error::Io(_) | Error::Syntax(_) => "it is not valid CBOR".to_owned(),
     })
+}
+
+/// Describes the error in an encoded answer, if that is an `Err`.
+pub(crate) fn describe_err(answer: &[u8]) -> Option<String> {
+    /// A map with one entry, and its key.
+    const ERR_PREFIX: &[u8] = b"\xa1\x63Err";
+    let error = decode(answer.strip_prefix(ERR_PREFIX)?).unwrap_or(Value::Null);
+    Some(describe(&error))
+}
+
+fn describe(value: &Value) -> String {
+    let describe_entry = |(key, value): &(Value, Value)| format!("{}: {}", describe(key), describe(value));
+    match value {
+        Value::Text(text) => text.clone(),
+        Value::Integer(number) => i128::from(*number).to_string(),
+        Value::Array(elements) => Vec::from_iter(elements.iter().map(describe)).join(", "),
+        Value::Map(entries) => Vec::from_iter(entries.iter().map(describe_entry)).join(", "),
+        other => format!("{other:?}"),
+    }
 }

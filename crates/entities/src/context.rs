@@ -1,5 +1,6 @@
 //! What a handler can use besides its entity: [`Context`].
 
+use std::fmt::Display;
 use std::marker::PhantomData;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
+use crate::clock::millis;
 use crate::codec;
 use crate::entity::{Accepts, Durable, Registered};
 use crate::entity_ref::EntityRef;
@@ -18,6 +20,7 @@ use crate::mail::{Content, MAIL_BYTES_MAX, MailChange, POST_BYTES_MAX};
 use crate::node::Entities;
 use crate::record::Reminder;
 use crate::registry::Persistence;
+use crate::unknown_fields::UnknownFields;
 
 /// The largest number of reminders of one entity.
 const REMINDERS_MAX: usize = 256;
@@ -36,6 +39,8 @@ pub(crate) struct Invocation {
     pub(crate) run: Arc<Run>,
     /// The encoding of the state that the record has.
     pub(crate) encoded: Bytes,
+    /// The fields that `encoded` lacks.
+    pub(crate) unknown_fields: UnknownFields,
     pub(crate) reminders: Vec<Reminder>,
     pub(crate) posts: Vec<MailChange>,
     /// The size of `posts`.
@@ -53,15 +58,22 @@ impl Invocation {
         let mut state = None;
         if self.is_deleted {
             self.reminders.clear();
+            self.unknown_fields = UnknownFields::default();
             state = Some(None);
         } else if let Some(persistence) = persistence
             && let Some(encoded) = persistence.check_change(encode(persistence), &self.encoded)?
         {
+            self.unknown_fields = self.unknown_fields.follow_change(&self.encoded, &encoded);
             self.encoded = encoded.clone();
             state = Some(Some((persistence.version, encoded)));
         }
         self.post_bytes = 0;
-        Ok(Change { state, reminders: self.reminders.clone(), posts: std::mem::take(&mut self.posts) })
+        Ok(Change {
+            state,
+            unknown_fields: self.unknown_fields.clone(),
+            reminders: self.reminders.clone(),
+            posts: std::mem::take(&mut self.posts),
+        })
     }
 }
 
@@ -104,8 +116,11 @@ impl<E> Context<E> {
 
 impl<E: Durable> Context<E> {
     /// Sends a message that is stored together with this handler's change: either both take effect, or neither. The
-    /// receiver handles it once, after the earlier posts of this entity, and without a deadline. Its answer is dropped, even
-    /// an `Err`. If its handler panics or times out, or the receiver does not know the message, it becomes a [dead letter](crate::DeadLetter).
+    /// receiver handles it once, after the earlier posts of this entity, and without a deadline.
+    ///
+    /// If its handler panics or times out, it is [retried](Durable::POST_RETRY_TIMEOUT), and at last becomes a
+    /// [dead letter](crate::DeadLetter). Its answer is dropped. An `Err` is logged and counted, and is final unless the
+    /// handler calls [`retry_post`](Context::retry_post).
     ///
     /// # Errors
     /// Nothing is posted if the message has more than 256 KiB, if this handler's posts would have more than 512 KiB, while
@@ -135,6 +150,15 @@ impl<E: Durable> Context<E> {
         self.invocation.post_bytes = post_bytes;
         self.invocation.posts.push(post);
         Ok(())
+    }
+
+    /// Lets the post that is being handled fail as after a panic, once the handler returns: its changes are undone, and
+    /// it is [retried](Durable::POST_RETRY_TIMEOUT). If the handler has [committed](Context::commit) a change, the post
+    /// becomes a dead letter at once.
+    ///
+    /// Returns false, and does nothing, in the handler of a call or of a reminder.
+    pub fn retry_post(&mut self, reason: impl Display) -> bool {
+        self.invocation.run.request_retry(&reason.to_string())
     }
 
     /// Stores the entity as it is now, with its reminders and posts, and waits until that and all its earlier changes
@@ -195,12 +219,8 @@ impl<E: Durable> Context<E> {
         if !self.cancel_reminder(name) && self.invocation.reminders.len() >= REMINDERS_MAX {
             return Err(EntityError::Invalid(format!("an entity has at most {REMINDERS_MAX} reminders")));
         }
-        let due_ms = self.invocation.entities.node.environment.now_ms().saturating_add(millis(delay));
+        let due_ms = self.invocation.entities.node.now_ms().saturating_add(millis(delay));
         self.invocation.reminders.push(Reminder { name: name.to_owned(), due_ms, period_ms });
         Ok(())
     }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -29,9 +29,12 @@ pub trait Entity: Default + Send + 'static {
 /// An entity whose serialized fields are stored. An answer leaves only once a quorum of the voters has the state behind
 /// it on disk.
 pub trait Durable: Entity + Serialize + DeserializeOwned {
-    /// The version of the stored state, from 1. Raise it whenever the fields change, so that older programs do not load
-    /// the state and drop what they do not know.
+    /// The version of the stored state, from 1. Raise it when fields change their type or meaning, and for a new message.
+    /// Within a version, a program keeps the fields that it does not know.
     const VERSION: u32 = 1;
+    /// The time for which a post to this type is retried after its handler has panicked, has timed out, or has
+    /// [asked for that](Context::retry_post). It then becomes a [dead letter](crate::DeadLetter); with zero, at once.
+    const POST_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Converts the state of an earlier [version](Durable::VERSION). By default, it is decoded as the current type,
     /// which suffices for new fields with `#[serde(default)]`.
@@ -43,7 +46,8 @@ pub trait Durable: Entity + Serialize + DeserializeOwned {
         state.decode()
     }
 
-    /// Handles a due [reminder](Context::remind_after). If it panics, it is repeated after 10 seconds.
+    /// Handles a due [reminder](Context::remind_after). If it panics, it is repeated after 10 seconds, or after its
+    /// period if that is shorter.
     fn remind(&mut self, name: &str, context: &mut Context<Self>) -> impl Future<Output = ()> + Send {
         let _ = (name, context);
         async {}

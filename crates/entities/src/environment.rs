@@ -12,7 +12,7 @@ use starling_core::ids::NodeId;
 pub trait Environment: Send + Sync + 'static {
     /// The id of this node.
     fn node(&self) -> NodeId;
-    /// The Unix time in milliseconds.
+    /// The Unix time in milliseconds, by this node's wall clock.
     fn now_ms(&self) -> u64;
     /// Runs a task of this crate.
     fn spawn(&self, task: BoxFuture<'static, ()>);
@@ -26,6 +26,22 @@ pub trait Environment: Send + Sync + 'static {
     fn connect_as_admin(&self) -> BoxFuture<'static, Result<Connection, ConnectError>>;
     /// Fails, with the reason, unless all running nodes and these others speak the protocol.
     fn check_protocol(&self, protocol: u32, others: Vec<NodeId>) -> BoxFuture<'static, Result<(), ConnectError>>;
+    /// What the network knows about a node that has no session with the leader.
+    fn presence(&self, _node: NodeId) -> Presence {
+        Presence::Ended
+    }
+}
+
+/// Whether a node is running.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Presence {
+    /// It is a member, although it may have failed or restarted within the last seconds.
+    Member,
+    /// It does not respond, and may be paused or cut off.
+    Unresponsive,
+    /// Its process has ended, or is not known at all.
+    Ended,
 }
 
 /// An ordered, reliable stream of frames in both directions. Dropping it closes it.

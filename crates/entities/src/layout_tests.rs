@@ -15,6 +15,7 @@ fn messages_keep_their_layouts() {
         layout_of::<wire::ToCoordinator>(),
         layout_of::<wire::FromCoordinator>(),
         layout_of::<record::Record>(),
+        layout_of::<record::Additions>(),
         layout_of::<(suspicions::Suspicions, mail::MailCounts, TypeVersions)>(),
         layout_of::<(AdminRequest, AdminResponse, Refusal)>(),
     ];

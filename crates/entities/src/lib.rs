@@ -12,14 +12,16 @@
 //!   operators use. `registry`: entity types, type-erased.
 //! - `router`: a node's unanswered calls, which it resends when a shard moves. `host`: a node's active entities.
 //! - `session`: a node's link to the `coordinator`, which runs on the leader, assigns shards and writes the table.
-//!   `linger`: the size of its batches.
-//! - `record`, `receipts`, `suspicions`, `mail`, `storage`: the stored form. `wire`, `outbox`, `codec`: the messages.
+//!   `linger`: the size of its batches. `clock`, `roster`: what it says about the time and about other nodes.
+//! - `record`, `receipts`, `suspicions`, `retries`, `unknown_fields`, `mail`, `storage`: the stored form.
+//! - `wire`, `outbox`, `codec`: the messages.
 //! - `environment`: the network, the clock and the executors, which the node or the simulator provides.
 
 // Programs can name this crate's public types, so new ones must be able to grow.
 #![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 
 mod admin;
+mod clock;
 mod codec;
 mod context;
 mod coordinator;
@@ -41,15 +43,18 @@ mod receipts;
 mod record;
 mod registry;
 mod resources;
+mod retries;
+mod roster;
 mod router;
 mod session;
 mod storage;
 mod suspicions;
 mod testing;
 mod topics;
+mod unknown_fields;
 mod wire;
 
-pub use admin::{AdminError, DeadLetter, Encoded, EntityAdmin, StoredEntity};
+pub use admin::{AdminError, DeadLetter, Encoded, EntityAdmin, RetriedLetters, StoredEntity};
 pub use context::Context;
 pub use entity::{Accepts, Durable, Entity, Handler, Registered, StoredState};
 pub use entity_ref::EntityRef;
@@ -64,7 +69,8 @@ pub use topics::{Subscription, Topic};
 #[doc(hidden)]
 pub mod embed {
     pub use crate::admin::backup::{BackupStream, restore};
-    pub use crate::environment::{ConnectError, Connection, Environment};
+    pub use crate::clock::ClockSkew;
+    pub use crate::environment::{ConnectError, Connection, Environment, Presence};
     pub use crate::host::runs::polled_handler;
     pub use crate::node::{EntityService, ServiceConfig};
     pub use crate::registry::{EntityType, HandlerDef, Persistence, Registration};

@@ -5,7 +5,7 @@
 //!
 //! | key | value, in postcard's encoding |
 //! |---|---|
-//! | `m`, the lengths and texts of a type's name and of a key, the post's id | [`Post`] |
+//! | `m`, the lengths and texts of a type's name and of a key, the post's id | [`Post`], and then its [`Origin`] |
 //! | `d`, an id | [`StoredDeadLetter`] |
 //! | [`COUNTS_KEY`] | [`MailCounts`] |
 
@@ -54,6 +54,17 @@ pub(crate) struct Post {
     pub(crate) content: Content,
     /// The latest epoch when it was stored. An owner of a later one may not be the first to try it.
     pub(crate) stored_in: Epoch,
+    /// `None` if a leader of protocol 12 has stored or sent the post. Such a node ignores what follows the other fields.
+    #[serde(skip)]
+    pub(crate) origin: Option<Origin>,
+}
+
+/// Who has sent a post, and when.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Origin {
+    /// A hash of the sender's type and key. Two senders with the same hash only wait for each other's retries.
+    pub(crate) sender: u64,
+    pub(crate) stored_ms: u64,
 }
 
 /// A message or reminder that is set aside.
@@ -79,6 +90,17 @@ pub(crate) enum MailChange {
     /// The entity has handled this post of its inbox.
     Consume(MessageId),
     SetAside(StoredDeadLetter),
+}
+
+impl Post {
+    pub(crate) fn encode(&self) -> Option<Bytes> {
+        encode_row(&(self, self.origin))
+    }
+
+    pub(crate) fn decode(row: &[u8]) -> Option<Post> {
+        let (post, rest) = postcard::take_from_bytes(row).ok()?;
+        Some(Post { origin: postcard::from_bytes(rest).unwrap_or(None), ..post })
+    }
 }
 
 impl Content {
@@ -155,8 +177,11 @@ mod tests {
         assert_eq!(key, b"m\x04cart\0\x02\xc3\xa4\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02"[..]);
         assert_eq!((parse_inbox_key(&key).unwrap().to_string(), id_in(&key)), ("cart \"ä\"".to_owned(), Some(id)));
         let content = Content::Message { name: "A".to_owned(), payload: Bytes::from_static(&[0xf6]) };
-        let post = Post { content, stored_in: Epoch { term: 3, number: 4 } };
-        assert_eq!(encode_row(&post).unwrap(), [0, 1, b'A', 1, 0xf6, 3, 4][..]);
+        let post =
+            Post { content, stored_in: Epoch { term: 3, number: 4 }, origin: Some(Origin { sender: 5, stored_ms: 6 }) };
+        let row = [0, 1, b'A', 1, 0xf6, 3, 4, 1, 5, 6];
+        assert_eq!(post.encode().unwrap(), row[..]);
+        assert!(Post::decode(&row).unwrap().origin.is_some() && Post::decode(&row[..7]).unwrap().origin.is_none());
         assert!(COUNTS_KEY.starts_with(starling_quorum::METADATA_PREFIX));
     }
 }

@@ -14,17 +14,20 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::EntityAdmin;
+use crate::clock::{ClockSkew, ClusterClock};
 use crate::coordinator::Coordinators;
 use crate::entity::Registered;
 use crate::entity_ref::EntityRef;
-use crate::environment::{Connection, Environment};
+use crate::environment::{Connection, Environment, Presence};
 use crate::error::EntityError;
 use crate::host::{self, Host};
 use crate::ids::EntityId;
 use crate::registry::EntityType;
 use crate::resources::Resources;
+use crate::roster::Process;
 use crate::router::{self, Router};
 use crate::session::{self, Session};
+use crate::suspicions::Fate;
 use crate::topics::{Topic, Topics};
 
 /// The longest time for each of the two steps of leaving: the node's own calls, and the handover of its shards.
@@ -79,6 +82,20 @@ impl Entities {
     }
 }
 
+/// What a node's status and probes need.
+#[doc(hidden)]
+impl Entities {
+    /// The name of a type whose entities no other node could serve.
+    pub fn last_hosted_type(&self) -> Option<String> {
+        self.node.session.roster().last_hosts.get(&self.node.environment.node()).cloned()
+    }
+
+    /// The nodes whose clocks differ from the cluster's time.
+    pub fn clock_skews(&self) -> Vec<ClockSkew> {
+        self.node.session.clock_skews.lock().clone()
+    }
+}
+
 impl fmt::Debug for Entities {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Entities").field("types", &self.node.types).finish_non_exhaustive()
@@ -94,6 +111,7 @@ pub(crate) struct EntityNode {
     pub(crate) router: Router,
     pub(crate) host: Host,
     pub(crate) session: Session,
+    pub(crate) clock: ClusterClock,
     pub(crate) topics: Topics,
     pub(crate) resources: RwLock<Resources>,
     pub(crate) closed: CancellationToken,
@@ -101,7 +119,7 @@ pub(crate) struct EntityNode {
 }
 
 impl EntityNode {
-    /// Starts the background tasks. A node that uses no entities and no topics has none.
+    /// Starts the background tasks. A node that neither uses nor stores entities or topics has none.
     fn start(self: &Arc<EntityNode>) {
         self.started.call_once(|| {
             self.spawn(session::run(Arc::clone(self)));
@@ -116,6 +134,28 @@ impl EntityNode {
         self.environment.spawn(Box::pin(async move {
             task.await;
         }));
+    }
+
+    /// The cluster's time. A leader of protocol 12 does not send it.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.clock.now_ms().unwrap_or_else(|| self.environment.now_ms())
+    }
+
+    pub(crate) fn process(&self) -> Process {
+        Process { node: self.environment.node(), number: self.router.sender }
+    }
+
+    pub(crate) fn fate_of(&self, process: Process) -> Fate {
+        let own = Some(self.process()).filter(|own| own.node == process.node);
+        match own.or_else(|| self.session.roster().process_of(process.node)) {
+            Some(current) if current == process => Fate::Running,
+            Some(_) => Fate::Ended,
+            None => match self.environment.presence(process.node) {
+                Presence::Member => Fate::Undecided,
+                Presence::Unresponsive => Fate::Unresponsive,
+                Presence::Ended => Fate::Ended,
+            },
+        }
     }
 
     pub(crate) fn type_index(&self, definition: &'static EntityType) -> Result<usize, EntityError> {
@@ -174,6 +214,7 @@ impl EntityService {
             router: Router::new(types.len()),
             host: Host::new(types.len()),
             session: Session::new(),
+            clock: ClusterClock::default(),
             topics: Topics::default(),
             resources: RwLock::new(resources),
             closed: CancellationToken::new(),
@@ -182,6 +223,14 @@ impl EntityService {
         });
         if !node.types.is_empty() {
             node.start();
+        } else if let Some(mut view) = quorum.as_ref().map(Quorum::view) {
+            // The leader needs the clock of each voter, even of one without entity types.
+            let voter = Arc::clone(&node);
+            node.spawn(async move {
+                if view.wait_for(|view| view.has_table && view.voters.len() > 1).await.is_ok() {
+                    voter.start();
+                }
+            });
         }
         let coordinators = quorum.map(|quorum| Arc::new(Coordinators::new(Arc::clone(&node), quorum, is_fencing)));
         EntityService { entities: Entities { node }, coordinators }

@@ -2,7 +2,7 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `e`, the length of the type's name, that name, the entity's key | [`FORMAT`] and a [`Record`], in postcard's encoding, and then its suspicions if it has any |
+//! | `e`, the length of the type's name, that name, the entity's key | [`FORMAT`] and a [`Record`], in postcard's encoding, and then its suspicions and [`Additions`] if it has any |
 //! | `r`, a due time as 8 big-endian bytes, then as above | empty |
 //!
 //! [`mail`](crate::mail) and the versions of types have further rows.
@@ -12,10 +12,14 @@ use std::num::NonZeroU64;
 use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
+use crate::clock::TOLERANCE_MS;
 use crate::ids::EntityId;
 use crate::mail::encode_row;
 use crate::receipts::Receipts;
+use crate::retries::Retries;
+use crate::roster::Process;
 use crate::suspicions::Suspicions;
+use crate::unknown_fields::UnknownFields;
 
 /// The version of the encoding of a record.
 const FORMAT: u8 = 1;
@@ -34,6 +38,20 @@ pub(crate) struct Record {
     /// They follow the other fields, where a node of protocol 11 ignores them.
     #[serde(skip)]
     pub(crate) suspicions: Suspicions,
+    #[serde(skip)]
+    pub(crate) retries: Retries,
+    /// The fields that the program which wrote the state did not know.
+    #[serde(skip)]
+    pub(crate) unknown_fields: UnknownFields,
+}
+
+/// The parts of a record that follow its suspicions, where a node of protocol 12 ignores them.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Additions {
+    /// For each mark of the suspicions, the processes that are not known to have ended.
+    unconfirmed: Vec<Vec<Process>>,
+    retries: Retries,
+    unknown_fields: UnknownFields,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,15 +62,34 @@ pub(crate) struct Reminder {
     pub(crate) period_ms: Option<NonZeroU64>,
 }
 
+impl Reminder {
+    /// Returns whether it is periodic and more than a period away, since a clock was ahead when it was set.
+    pub(crate) fn is_too_distant(&self, now_ms: u64) -> bool {
+        let remaining_ms = self.due_ms.saturating_sub(now_ms).saturating_sub(TOLERANCE_MS);
+        self.period_ms.is_some_and(|period_ms| remaining_ms > period_ms.get())
+    }
+}
+
 impl Record {
     /// The value of the row. `None` if there is nothing to store.
     pub(crate) fn encode(&self) -> Option<Bytes> {
-        let is_empty = self.state.is_none() && self.due_ms().is_none();
-        match self.suspicions.is_empty() {
-            _ if is_empty => None,
-            true => encode_row(&(FORMAT, self)),
-            false => encode_row(&(FORMAT, self, &self.suspicions)),
+        if self.state.is_none() && self.due_ms().is_none() && self.retries.is_empty() {
+            return None;
         }
+        if self.suspicions.is_empty() && self.retries.is_empty() && self.unknown_fields.is_empty() {
+            return encode_row(&(FORMAT, self));
+        }
+        let additions = Additions {
+            unconfirmed: self.suspicions.unconfirmed(),
+            retries: self.retries.clone(),
+            unknown_fields: self.unknown_fields.clone(),
+        };
+        encode_row(&(FORMAT, self, &self.suspicions, additions))
+    }
+
+    /// The version of the state in an encoded record.
+    pub(crate) fn peek_version(bytes: &[u8]) -> Option<u32> {
+        postcard::from_bytes(bytes.strip_prefix(&[FORMAT])?).ok()?
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Record, String> {
@@ -60,7 +97,10 @@ impl Record {
             Some((&FORMAT, rest)) => {
                 let (record, rest) =
                     postcard::take_from_bytes(rest).map_err(|error| format!("it is damaged: {error}"))?;
-                Ok(Record { suspicions: postcard::from_bytes(rest).unwrap_or_default(), ..record })
+                let (mut suspicions, rest): (Suspicions, _) = postcard::take_from_bytes(rest).unwrap_or_default();
+                let Additions { unconfirmed, retries, unknown_fields } = postcard::from_bytes(rest).unwrap_or_default();
+                suspicions.set_unconfirmed(unconfirmed);
+                Ok(Record { suspicions, retries, unknown_fields, ..record })
             }
             None => Err("it is damaged on disk, and no other node has an intact copy".to_owned()),
             _ => Err("a later release of Starling wrote it".to_owned()),

@@ -16,7 +16,7 @@ use crate::ids::NAME_BYTES_MAX;
 use crate::receipts::Outcome;
 
 /// The largest size of an encoded state.
-const STATE_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const STATE_BYTES_MAX: usize = 1024 * 1024;
 
 /// An entity in memory.
 pub(crate) type Instance = Box<dyn Any + Send>;
@@ -112,6 +112,7 @@ impl HandlerDef {
 /// The functions of a durable type.
 pub struct Persistence {
     pub(crate) version: u32,
+    pub(crate) post_retry_timeout: Duration,
     pub(crate) encode: fn(&mut Instance) -> Result<Bytes, String>,
     /// Decodes a state, and migrates that of an earlier version.
     pub(crate) decode: fn(StoredState<'_>) -> Result<Instance, String>,
@@ -124,6 +125,7 @@ impl Persistence {
         assert!(E::VERSION > 0, "the VERSION of an entity starts at 1");
         Persistence {
             version: E::VERSION,
+            post_retry_timeout: E::POST_RETRY_TIMEOUT,
             encode: |instance| codec::encode(downcast::<E>(instance)),
             decode: |state| Ok(Box::new(decode_state::<E>(state)?)),
             remind: |instance, name, invocation| {

@@ -3,6 +3,7 @@
 //! When a session ends, the outcome of its last commit is unknown. So the node drops all durable entities, and the
 //! coordinator gives their shards new epochs.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,17 +11,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use parking_lot::Mutex;
-use starling_core::protocol::V12;
+use parking_lot::{Mutex, RwLock};
+use starling_core::protocol::{V12, V13};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::clock::ClockSkew;
 use crate::environment::{ConnectError, Connection};
 use crate::error::EntityError;
-use crate::ids::SHARDS;
+use crate::ids::{Epoch, SHARDS};
 use crate::node::EntityNode;
 use crate::outbox::Outbox;
-use crate::wire::{self, BatchDone, FromCoordinator, InboxPage, Join, MailState, ToCoordinator, TypeRoutes};
+use crate::roster::Roster;
+use crate::wire::{
+    self, BatchDone, ClockReport, FromCoordinator, InboxPage, Join, Loan, MailState, ToCoordinator, TypeRoutes,
+};
 use crate::{host, router};
 
 /// The time from a ping for which the node may answer for volatile entities and publish.
@@ -46,6 +51,9 @@ pub(crate) struct Session {
     disk_full: Mutex<Option<String>>,
     /// What the coordinator of the current session has said last.
     mail: Mutex<MailState>,
+    pub(crate) clock_skews: Mutex<Vec<ClockSkew>>,
+    /// It stays between sessions, so that a last host does not seem safe to stop during an election.
+    roster: RwLock<Arc<Roster>>,
     is_leaving: AtomicBool,
 }
 
@@ -57,6 +65,8 @@ impl Session {
             problem: Mutex::default(),
             disk_full: Mutex::default(),
             mail: Mutex::default(),
+            clock_skews: Mutex::default(),
+            roster: RwLock::default(),
             is_leaving: AtomicBool::new(false),
         }
     }
@@ -109,6 +119,10 @@ impl Session {
         }
     }
 
+    pub(crate) fn roster(&self) -> Arc<Roster> {
+        Arc::clone(&self.roster.read())
+    }
+
     pub(crate) fn disk_full(&self) -> Option<String> {
         self.disk_full.lock().clone()
     }
@@ -154,6 +168,10 @@ async fn serve(node: &Arc<EntityNode>, connection: Connection) {
     let hosted_types = node.types.iter().filter(|_| node.is_host);
     let types = hosted_types.map(|definition| (definition.name.to_owned(), definition.version())).collect();
     outbox.push(&ToCoordinator::Join(Join { types, claims: node.host.claims() }));
+    match connection.protocol >= V13 {
+        true => outbox.push(&ToCoordinator::Process(node.router.sender)),
+        false => *session.roster.write() = Arc::default(),
+    }
     *session.outbox.lock() = Some(Arc::clone(&outbox));
     if session.is_leaving.load(Ordering::SeqCst) {
         outbox.push(&ToCoordinator::Leave);
@@ -174,6 +192,7 @@ async fn serve(node: &Arc<EntityNode>, connection: Connection) {
     tracing::debug!("the session with the coordinator of entities has ended");
     *session.outbox.lock() = None;
     *session.disk_full.lock() = None;
+    session.clock_skews.lock().clear();
     host::release_all(node, |definition| definition.is_durable());
     node.host.committer.clear();
     *session.mail.lock() = MailState::Unsupported;
@@ -204,13 +223,19 @@ impl Receiver<'_> {
     async fn run(&self, mut stream: BoxStream<'static, Bytes>) -> Option<()> {
         let node = self.node;
         let (mut has_routes, mut has_filters) = (false, false);
+        // The loans that the next routes assign.
+        let mut loans = HashMap::new();
         loop {
             let frame = timeout(SILENCE_TIMEOUT, stream.next()).await.ok()??;
             let mut rest = &frame[..];
             while !rest.is_empty() {
                 match wire::take_item(&mut rest)? {
                     FromCoordinator::Routes { version, types } => {
-                        self.apply_routes(&types, !std::mem::replace(&mut has_routes, true))?;
+                        self.apply_routes(
+                            &types,
+                            !std::mem::replace(&mut has_routes, true),
+                            std::mem::take(&mut loans),
+                        )?;
                         node.host.routes_version.send_replace(version);
                     }
                     FromCoordinator::Filters { version, filters } => {
@@ -225,6 +250,18 @@ impl Receiver<'_> {
                     }
                     FromCoordinator::BatchDone(done) => self.batches_done.try_send((done, Vec::new())).ok()?,
                     FromCoordinator::MailBatchDone(done, pages) => self.batches_done.try_send((done, pages)).ok()?,
+                    FromCoordinator::MailBatchDoneWithOrigins(done, mut pages, origins) => {
+                        for ((_, post), origin) in pages.iter_mut().flat_map(|page| &mut page.posts).zip(origins) {
+                            post.origin = origin;
+                        }
+                        self.batches_done.try_send((done, pages)).ok()?;
+                    }
+                    FromCoordinator::Clock { ping_us, sent_us, now_ms, skews } => {
+                        *node.session.clock_skews.lock() = skews;
+                        self.exchange_time(ping_us, sent_us, now_ms);
+                    }
+                    FromCoordinator::Roster(roster) => *node.session.roster.write() = Arc::new(roster),
+                    FromCoordinator::Loan(epoch, loan) => drop(loans.insert(epoch, loan)),
                     FromCoordinator::Mail(entity) => host::wake_for_mail(node, &entity),
                     FromCoordinator::MailState(state) => *node.session.mail.lock() = state,
                     FromCoordinator::Subscribed => self.subscribed.notify_one(),
@@ -234,8 +271,18 @@ impl Receiver<'_> {
         }
     }
 
+    /// Follows the coordinator's time, and reports this node's clocks.
+    fn exchange_time(&self, ping_us: u64, asked_us: u64, now_ms: Option<u64>) {
+        let EntityNode { clock, environment, .. } = &**self.node;
+        if let Some(now_ms) = now_ms {
+            clock.follow(now_ms, self.started.elapsed().saturating_sub(Duration::from_micros(ping_us)));
+        }
+        let report = ClockReport { asked_us, wall_ms: environment.now_ms(), cluster_ms: clock.now_ms() };
+        self.outbox.push(&ToCoordinator::Clock(report));
+    }
+
     /// If the update is complete, types that it lacks have no owners.
-    fn apply_routes(&self, types: &[TypeRoutes], is_complete: bool) -> Option<()> {
+    fn apply_routes(&self, types: &[TypeRoutes], is_complete: bool, mut loans: HashMap<Epoch, Loan>) -> Option<()> {
         let node = self.node;
         for (type_index, definition) in node.types.iter().enumerate() {
             let routes = types.iter().find(|routes| routes.name == definition.name);
@@ -252,7 +299,8 @@ impl Receiver<'_> {
                 };
                 // The host comes first, since the router delivers to it directly.
                 let local_route = route.filter(|(owner, _)| *owner == node.environment.node());
-                host::assign(node, type_index, shard as u8, local_route.map(|(_, route)| route));
+                let loan = local_route.and_then(|(_, route)| loans.remove(&route.epoch));
+                host::assign(node, type_index, shard as u8, local_route.map(|(_, route)| route), loan);
                 let target = route.filter(|(_, route)| !route.is_draining).map(|(owner, route)| (owner, route.epoch));
                 router::set_route(node, type_index, shard as u8, target, route.is_some() && target.is_none());
             }

@@ -1,5 +1,6 @@
 //! Entities without a cluster, for the tests of a program: [`TestEntities`].
 
+use std::collections::HashMap;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,15 +19,18 @@ use tokio::time::{Instant, sleep};
 
 use crate::coordinator::post_office::first_rows;
 use crate::environment::{ConnectError, Connection, Environment};
-use crate::mail::INBOXES;
+use crate::mail::{INBOXES, Post, id_in, parse_inbox_key};
 use crate::node::{Entities, EntityService, ServiceConfig};
-use crate::record::{DUE_PREFIX, due_bound};
+use crate::record::{DUE_PREFIX, Record, due_bound, record_key};
 use crate::registry::EntityType;
+use crate::retries::HeldSenders;
 use crate::storage::RedbStorage;
 
 const NODE: NodeId = NodeId([1; 32]);
 /// The longest wait for reminders and posts.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest wait for the retries of posts.
+const RETRIES_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// All entity types of the program, in the memory of this task's runtime. It opens no socket and no file, and otherwise
@@ -56,6 +60,7 @@ impl TestEntities {
         quorum.propose(Entry::Founded(Term::before_founding(1, 0))).await.expect("the only voter commits");
         let config = ServiceConfig { quorum: Some(quorum.clone()), ..ServiceConfig::new(EntityType::linked()) };
         let service = EntityService::start(Box::new(Arc::clone(&loopback)), config);
+        service.entities().node.clock.use_wall_clock();
         *loopback.service.lock() = Some(service.clone());
         TestEntities { service, quorum, loopback }
     }
@@ -67,25 +72,79 @@ impl TestEntities {
         self
     }
 
-    /// Moves the clock of reminders forward, and [settles](TestEntities::settle).
-    pub async fn advance(&self, time: Duration) {
-        self.loopback.offset_ms.fetch_add(time.as_millis() as u64, Ordering::Relaxed);
-        self.settle().await;
-    }
-
-    /// Waits until all posts and all reminders that are due are handled.
+    /// Moves the clock of reminders and retries forward, and waits until everything that is due is handled. A post whose
+    /// next [retry](crate::Durable::POST_RETRY_TIMEOUT) is later stays.
     ///
     /// # Panics
     /// If that takes more than 30 seconds.
+    pub async fn advance(&self, time: Duration) {
+        // The time for the retries of a post starts with its first failure.
+        self.handle_due().await;
+        self.loopback.offset_ms.fetch_add(time.as_millis() as u64, Ordering::Relaxed);
+        self.handle_due().await;
+    }
+
+    /// Waits until all reminders that are due are handled, and all posts are handled or are dead letters. For a post that
+    /// keeps failing, that takes the [time of its retries](crate::Durable::POST_RETRY_TIMEOUT), unless tokio's clock is
+    /// paused.
+    ///
+    /// # Panics
+    /// If handlers take more than 30 seconds, or retries more than 10 minutes.
     pub async fn settle(&self) {
-        let (deadline, due_end) = (Instant::now() + SETTLE_TIMEOUT, due_bound(self.loopback.now_ms() + 1));
-        let has_rows = async |after: &'static [u8], end: Bytes| {
-            first_rows(&self.quorum, Bytes::from_static(after), end).await.is_ok_and(|(rows, _)| !rows.is_empty())
-        };
-        while has_rows(DUE_PREFIX, due_end.clone()).await || has_rows(INBOXES.0, Bytes::from_static(INBOXES.1)).await {
+        let deadline = Instant::now() + RETRIES_TIMEOUT;
+        self.handle_due().await;
+        while self.has_rows(INBOXES.0, Bytes::from_static(INBOXES.1)).await {
+            assert!(Instant::now() < deadline, "posts are still retried after {RETRIES_TIMEOUT:?}: use `advance`");
+            sleep(10 * POLL_INTERVAL).await;
+        }
+    }
+
+    async fn handle_due(&self) {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        let now_ms = self.loopback.now_ms();
+        let commits = || self.service.overview().map(|overview| overview.commits);
+        loop {
+            // A handled post may add another one to an inbox that was already read.
+            let commits_before = commits();
+            let is_due = self.has_rows(DUE_PREFIX, due_bound(now_ms + 1)).await || self.has_due_post(now_ms).await;
+            let has_posts = self.has_rows(INBOXES.0, Bytes::from_static(INBOXES.1)).await;
+            if !is_due && (!has_posts || commits() == commits_before) {
+                return;
+            }
             assert!(Instant::now() < deadline, "posts or reminders are not handled after {SETTLE_TIMEOUT:?}");
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    async fn has_rows(&self, after: &'static [u8], end: Bytes) -> bool {
+        first_rows(&self.quorum, Bytes::from_static(after), end).await.is_ok_and(|(rows, _)| !rows.is_empty())
+    }
+
+    /// Returns whether some post does not wait for a later retry.
+    async fn has_due_post(&self, now_ms: u64) -> bool {
+        let mut held: HashMap<_, HeldSenders> = HashMap::new();
+        let mut after = Some(Bytes::from_static(INBOXES.0));
+        while let Some(start) = after {
+            let (rows, limit) =
+                first_rows(&self.quorum, start, Bytes::from_static(INBOXES.1)).await.unwrap_or_default();
+            for (key, row) in rows {
+                let (Some(entity), Some(id), Some(post)) = (parse_inbox_key(&key), id_in(&key), Post::decode(&row))
+                else {
+                    continue;
+                };
+                let record = self.read_record(record_key(&entity.type_name, &entity.key)).await.unwrap_or_default();
+                if held.entry(entity).or_default().admit(id, post.origin, &record.retries, now_ms) {
+                    return true;
+                }
+            }
+            after = limit;
+        }
+        false
+    }
+
+    async fn read_record(&self, key: Bytes) -> Option<Record> {
+        let row = self.quorum.read_table(vec![key], 0).await.ok()?.pop()??;
+        Record::decode(&row).ok()
     }
 
     /// Drops all durable entities from memory, as a failover does. Their next messages load the stored states.

@@ -5,10 +5,12 @@ use serde::{Deserialize, Serialize, Serializer};
 use starling_core::ids::NodeId;
 use starling_core::protocol::EntityLoad;
 
+use crate::clock::ClockSkew;
 use crate::error::EntityError;
 use crate::ids::{EntityId, Epoch, MessageId};
-use crate::mail::{MailChange, Post};
+use crate::mail::{MailChange, Origin, Post};
 use crate::receipts::Outcome;
+use crate::roster::Roster;
 
 /// Decodes the next item of a frame. `None` if the frame is malformed.
 pub(crate) fn take_item<'a, T: Deserialize<'a>>(frame: &mut &'a [u8]) -> Option<T> {
@@ -96,7 +98,9 @@ pub(crate) enum ToCoordinator {
     /// The first item of a session.
     Join(Join),
     /// Asks for a lease, which starts at this time of the node's own clock.
-    Ping { sent_us: u64 },
+    Ping {
+        sent_us: u64,
+    },
     /// The node has drained this shard.
     Released(Fence),
     /// The node wants no shards any more.
@@ -111,6 +115,37 @@ pub(crate) enum ToCoordinator {
     MailBatch(Batch, BatchMail),
     /// The load of each type of the [`Join`]. Since protocol 12.
     Loads(Vec<EntityLoad>),
+    /// The number of the node's process, right after the [`Join`]. Since protocol 13, as are the following.
+    Process(u64),
+    Clock(ClockReport),
+    Handover(Handover),
+}
+
+/// The answer to [`FromCoordinator::Clock`].
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct ClockReport {
+    /// The `sent_us` of that message.
+    pub(crate) asked_us: u64,
+    pub(crate) wall_ms: u64,
+    /// The cluster's time, if the node knows it.
+    pub(crate) cluster_ms: Option<u64>,
+}
+
+/// A node has drained a shard, since some of its entities need a host of another version.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Handover {
+    pub(crate) fence: Fence,
+    pub(crate) version: u32,
+    pub(crate) keys: Vec<String>,
+    /// True if handlers had to be cancelled.
+    pub(crate) has_long_handlers: bool,
+}
+
+/// The entities that a host of a later version may migrate in a shard that it has borrowed.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Loan {
+    Keys(Vec<String>),
+    Shard,
 }
 
 /// The types that a node can host, and the shards that it still holds.
@@ -206,7 +241,7 @@ pub(crate) enum FromCoordinator {
     BatchDone(BatchDone),
     /// Every node with a lease has the filter of the last [`ToCoordinator::Subscribe`].
     Subscribed,
-    /// The entity has a reminder that is due at the leader's time `now_ms`.
+    /// The entity has a reminder that is due at the cluster's time `now_ms`.
     Wake {
         entity: EntityId,
         now_ms: u64,
@@ -216,6 +251,18 @@ pub(crate) enum FromCoordinator {
     /// The entity has posts.
     Mail(EntityId),
     MailState(MailState),
+    /// Has the origin of each post of the pages, too. Since protocol 13, as are the following.
+    MailBatchDoneWithOrigins(BatchDone, Vec<InboxPage>, Vec<Option<Origin>>),
+    /// The cluster's time after the ping of `ping_us`. `sent_us` is by the coordinator's monotonic clock.
+    Clock {
+        ping_us: u64,
+        sent_us: u64,
+        now_ms: Option<u64>,
+        skews: Vec<ClockSkew>,
+    },
+    Roster(Roster),
+    /// The shard that the next routes give to the node in this epoch is borrowed.
+    Loan(Epoch, Loan),
 }
 
 /// The owners of all shards of a type.

@@ -21,6 +21,8 @@ impl Entity for Account {
 }
 
 impl Durable for Account {
+    const POST_RETRY_TIMEOUT: Duration = Duration::from_secs(2);
+
     async fn remind(&mut self, _: &str, _: &mut Context<Account>) {
         self.cents *= 2;
     }

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Serialize;
+use starling_actors::metrics::MetricsWriter;
 use starling_actors::{ActorState, ActorStatus};
 use starling_core::directory::LISTED_MAX;
 use starling_core::ids::NodeId;
 use starling_remote::{ActorMetrics, HandlingTimes};
 
-use crate::metrics::MetricsWriter;
 use crate::source::{DashboardSource, SourceError};
 
 /// The number of actors and groups that have time series of their own. The others share one with empty labels.

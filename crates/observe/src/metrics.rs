@@ -1,7 +1,6 @@
 //! Metrics in the Prometheus text exposition format.
 
-use std::fmt::Write;
-
+use starling_actors::metrics::MetricsWriter;
 use starling_core::scaling::Demand;
 
 use crate::api::{Counts, Overview, VitalsView, WorkerView};
@@ -35,7 +34,7 @@ pub(crate) fn text(overview: &Overview) -> String {
     out.value("starling_scheduler_jobs", &[], overview.jobs.len());
     worker_metrics(overview, &mut out);
     vitals_metrics(overview, &mut out);
-    out.0
+    out.into_text()
 }
 
 /// Writes the cluster's demand for workers.
@@ -49,7 +48,7 @@ pub(crate) fn demand_text(demand: &Demand) -> String {
     for worker in demand.surplus() {
         out.value("starling_worker_surplus", &[("node", &worker.node.to_string()), ("name", &worker.name)], 1);
     }
-    out.0
+    out.into_text()
 }
 
 fn worker_metrics(overview: &Overview, out: &mut MetricsWriter) {
@@ -146,32 +145,6 @@ fn by_state(counts: &Counts) -> [(&'static str, u64); 7] {
         ("erred", counts.erred),
         ("released", counts.released),
     ]
-}
-
-/// The output buffer. Writing to a string cannot fail.
-#[derive(Default)]
-pub(crate) struct MetricsWriter(String);
-
-impl MetricsWriter {
-    pub(crate) fn into_text(self) -> String {
-        self.0
-    }
-
-    pub(crate) fn family(&mut self, name: &str, kind: &str, help: &str) {
-        let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
-    }
-
-    pub(crate) fn value(&mut self, name: &str, labels: &[(&str, &str)], value: impl std::fmt::Display) {
-        let labels: Vec<String> =
-            labels.iter().map(|(key, text)| format!("{key}=\"{}\"", escape_label(text))).collect();
-        let labels = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
-        let _ = writeln!(self.0, "{name}{labels} {value}");
-    }
-}
-
-/// Escapes a label's value.
-fn escape_label(text: &str) -> String {
-    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
 #[cfg(test)]

@@ -76,6 +76,7 @@ async fn a_message_that_crashes_its_process_is_set_aside() {
         ["Command", "overflow", "Command"]
     );
     assert!(admin.show("account", "ada").await.unwrap().unwrap().reminders.is_empty());
+    assert_eq!(admin.retry_all(None).await.unwrap().skipped, 3);
     assert!(admin.discard(&letters().await[0].id).await.unwrap());
     assert_eq!(letters().await.len(), 2);
 }

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use futures::TryStreamExt;
+use futures::{FutureExt, TryStreamExt};
 use starling::entities::{AdminError, recover, restore};
 use starling::mesh::parse_addr;
-use starling::{DataDir, MeshOptions, Node, NodeConfig, NodeRole};
+use starling::{DataDir, MeshOptions, Node, NodeConfig, NodeRole, UnsafeToStop};
 use starling_testing::reserve_port;
 
 use crate::common::{eventually, node, try_node};
@@ -32,6 +32,22 @@ async fn three_voters(port: u16, directory: &Path) -> Vec<Node> {
     let is_voter = |node: &Node| node.status().quorum.unwrap().voters.len() == 3 && node.check_safe_to_stop().is_ok();
     eventually(async || nodes.iter().all(is_voter)).await;
     nodes
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_node_has_the_metrics_and_the_only_host_is_not_safe_to_stop() {
+    let directory = tempfile::tempdir().unwrap();
+    let leader = node(NodeRole::Scheduler, Some(directory.path()), None).await;
+    let host = node(NodeRole::Service, None, Some(&leader)).await;
+    push(&host, 1).await;
+    for node in [&leader, &host] {
+        let version = "starling_entity_version{type=\"account\"} 1\n";
+        // A web server needs a future that is `Send`.
+        eventually(async || node.entity_metrics().boxed().await.is_ok_and(|text| text.contains(version))).await;
+    }
+    assert!(matches!(host.check_safe_to_stop(), Err(UnsafeToStop::LastHost { .. })));
+    let _second = node(NodeRole::Service, None, Some(&leader)).await;
+    eventually(async || host.check_safe_to_stop().is_ok()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,11 +11,11 @@ use parking_lot::Mutex;
 use starling_client::Cluster;
 use starling_core::ids::{NodeId, Term};
 use starling_entities::embed::{
-    ConnectError, Connection, EntityService, EntityType, Environment, ServiceConfig, polled_handler,
+    ConnectError, Connection, EntityService, EntityType, Environment, Presence, ServiceConfig, polled_handler,
 };
-use starling_entities::{Entities, EntityAdmin, EntityRef, Registered};
-use starling_link::question::{NotSpoken, check_every_node_speaks};
-use starling_link::{Hello, Leaders, Welcome, encode_one, no_leader_reason};
+use starling_entities::{AdminError, Entities, EntityAdmin, EntityOverview, EntityRef, Registered};
+use starling_link::question::{NotSpoken, ask, check_every_node_speaks};
+use starling_link::{Hello, Leaders, NodeStatus, Welcome, encode_one, no_leader_reason};
 use starling_quorum::Quorum;
 use starling_runtime::mesh::{Link, LinkSender, Mesh, MeshError};
 use starling_runtime::os::crashes;
@@ -26,12 +26,15 @@ use tokio::time::timeout;
 
 pub(super) use self::recovery::storage_in;
 pub use self::recovery::{recover, restore, restore_replacing};
-use super::Node;
+use super::{Node, NodeHandle};
+use crate::metrics::{entity_metrics, name_of};
 use crate::node_config::{MeshOptions, NodeRole};
 
 /// The duration of one search for the leader, and of the diagnosis after a failed one.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(200);
+/// The longest wait for the leader's metrics.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The least number of threads for handlers, so that one that blocks by mistake does not stop the others.
 const HANDLER_THREADS_MIN: usize = 4;
 
@@ -45,6 +48,48 @@ impl Node {
     pub fn entities(&self) -> &Entities {
         self.parts().entities.service.entities()
     }
+
+    /// The metrics of all entities of the cluster in the Prometheus text format, for the program's own HTTP server.
+    ///
+    /// # Errors
+    /// If no leader reports them within 2 seconds.
+    pub async fn entity_metrics(&self) -> Result<String, AdminError> {
+        self.handle().entity_metrics().await
+    }
+}
+
+impl NodeHandle {
+    /// As [`Node::entity_metrics`].
+    ///
+    /// # Errors
+    /// If no leader reports them within 2 seconds.
+    pub async fn entity_metrics(&self) -> Result<String, AdminError> {
+        let status = self.status();
+        let unavailable = |why: &str| AdminError::Unavailable(format!("entities have no metrics now: {why}"));
+        let leader = status.leader.ok_or_else(|| unavailable("this node has no leader"))?;
+        match timeout(METRICS_TIMEOUT, ask::<Option<EntityOverview>>(&self.mesh, leader, &Hello::EntityOverview)).await
+        {
+            Ok(Ok(Some(overview))) => Ok(entity_metrics(&overview, &status)),
+            Ok(Ok(None)) => Err(unavailable("the leader serves none yet")),
+            Ok(Err(error)) => Err(unavailable(&error.to_string())),
+            Err(_) => Err(unavailable("the leader does not answer")),
+        }
+    }
+}
+
+/// Adds the nodes with wrong clocks to the problem of a status.
+pub(super) fn with_clock_skews(mut status: NodeStatus, entities: &Entities) -> NodeStatus {
+    for skew in entities.clock_skews() {
+        let name = name_of(&status, skew.node).map_or_else(|| skew.node.to_string(), str::to_owned);
+        let text = format!("the clock of {name} is {skew}: synchronize it");
+        if let Some(quorum) = &mut status.quorum {
+            quorum.problem = Some(match &quorum.problem {
+                Some(earlier) => format!("{earlier}; {text}"),
+                None => text,
+            });
+        }
+    }
+    status
 }
 
 /// The operations of an operator on the entities of a client's cluster.
@@ -160,6 +205,14 @@ impl Environment for MeshEnvironment {
 
     fn connect_as_admin(&self) -> BoxFuture<'static, Result<Connection, ConnectError>> {
         self.open(Hello::EntityAdmin)
+    }
+
+    fn presence(&self, node: NodeId) -> Presence {
+        match self.mesh.member(node) {
+            Some(_) => Presence::Member,
+            None if self.mesh.is_unresponsive(node) => Presence::Unresponsive,
+            None => Presence::Ended,
+        }
     }
 
     fn check_protocol(&self, protocol: u32, others: Vec<NodeId>) -> BoxFuture<'static, Result<(), ConnectError>> {

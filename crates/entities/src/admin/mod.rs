@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{SinkExt, StreamExt, TryStreamExt};
 use serde::de::DeserializeOwned;
-use starling_core::protocol::EntityOverview;
+use starling_core::protocol::{EntityOverview, V13};
 use thiserror::Error;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -76,7 +76,7 @@ pub struct StoredEntity {
     pub reminders: Vec<(String, SystemTime)>,
 }
 
-/// A message or a reminder that was set aside: it has crashed its process, or it is a post whose handler has failed.
+/// A message or a reminder that was set aside: it has crashed its process, or it is a post whose retries have ended.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct DeadLetter {
@@ -94,6 +94,16 @@ pub struct DeadLetter {
     pub reason: String,
     /// The time at which it was set aside.
     pub time: SystemTime,
+}
+
+/// The outcome of [`EntityAdmin::retry_all`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RetriedLetters {
+    /// The number of dead letters that are posts again.
+    pub retried: u64,
+    /// The number of those that stay, since they have crashed a process or are applied in part.
+    pub skipped: u64,
 }
 
 /// A state or a message as CBOR.
@@ -126,7 +136,13 @@ impl EntityAdmin {
 
     /// The types with their versions and hosts, and the cluster's metrics.
     pub async fn overview(&self) -> Result<EntityOverview, AdminError> {
-        match self.ask(&AdminRequest::Overview).await? {
+        match self.ask(&AdminRequest::OverviewWithVersions).await? {
+            AdminResponse::OverviewWithVersions(mut overview, versions) => {
+                for (entity_type, version) in overview.types.iter_mut().zip(versions) {
+                    entity_type.stored_version = version;
+                }
+                Ok(overview)
+            }
             AdminResponse::Overview(overview) => Ok(overview),
             _ => Err(AdminError::Interrupted),
         }
@@ -154,7 +170,7 @@ impl EntityAdmin {
         let unreadable = |why| AdminError::Refused(format!("the entity's record cannot be read, only deleted: {why}"));
         let record = row.map(|row| Record::decode(&row)).transpose().map_err(unreadable)?.unwrap_or_default();
         let reminders: Vec<_> = record.reminders.into_iter().map(|it| (it.name, system_time(it.due_ms))).collect();
-        let state = record.state.map(|(version, bytes)| (version, Encoded(bytes)));
+        let state = record.state.map(|(version, bytes)| (version, Encoded(record.unknown_fields.merge_into(&bytes))));
         Ok((state.is_some() || !reminders.is_empty()).then_some(StoredEntity { state, reminders }))
     }
 
@@ -180,6 +196,28 @@ impl EntityAdmin {
     /// Delivers a dead letter to its entity again, as a post. Returns false if there is none with this id.
     pub async fn retry(&self, id: &str) -> Result<bool, AdminError> {
         self.remove_dead_letter(id, true).await
+    }
+
+    /// Delivers all failed posts among the dead letters again, the oldest first, or only those to one type. A message that
+    /// has crashed a process is left for [`retry`](EntityAdmin::retry), since many of them could stop all nodes.
+    ///
+    /// After an error, some may have been retried. Calling it again repeats none that has succeeded.
+    pub async fn retry_all(&self, type_name: Option<&str>) -> Result<RetriedLetters, AdminError> {
+        let mut total = RetriedLetters::default();
+        let mut cursor = Some(MessageId::default());
+        let mut last_id = None;
+        while let Some(after) = cursor {
+            let request =
+                AdminRequest::RetryDeadLetters { type_name: type_name.map(str::to_owned), after, until: last_id };
+            let AdminResponse::Retried { retried, skipped, next, until } = self.ask(&request).await? else {
+                return Err(AdminError::Interrupted);
+            };
+            total.retried += retried;
+            total.skipped += skipped;
+            cursor = next;
+            last_id = Some(until);
+        }
+        Ok(total)
     }
 
     /// Deletes a dead letter. Returns false if there is none with this id.
@@ -233,6 +271,14 @@ impl EntityAdmin {
                     return Err(AdminError::Unavailable(why));
                 }
             }
+        };
+        let request = match request {
+            AdminRequest::OverviewWithVersions if connection.protocol < V13 => &AdminRequest::Overview,
+            AdminRequest::RetryDeadLetters { .. } if connection.protocol < V13 => {
+                let why = "the leader cannot retry in bulk: upgrade it, or retry the dead letters one by one";
+                return Err(AdminError::Unavailable(why.to_owned()));
+            }
+            request => request,
         };
         connection.sink.send(encode_row(request).unwrap_or_default()).await.map_err(|()| AdminError::Interrupted)?;
         Ok(connection)

@@ -27,6 +27,14 @@ pub(crate) enum AdminRequest {
         version: u32,
     },
     Backup,
+    /// Since protocol 13, as is the following.
+    OverviewWithVersions,
+    /// Retries a page of the dead letters after an id. Without `until`, the leader chooses its latest id for that.
+    RetryDeadLetters {
+        type_name: Option<String>,
+        after: MessageId,
+        until: Option<MessageId>,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -40,6 +48,15 @@ pub(crate) enum AdminResponse {
     /// A page, and the id after which more may follow.
     DeadLetters(Vec<(MessageId, StoredDeadLetter)>, Option<MessageId>),
     Backup(BackupPart),
+    /// Has the stored version of each type, too.
+    OverviewWithVersions(EntityOverview, Vec<u32>),
+    /// The counts of a page, and the id after which more may follow.
+    Retried {
+        retried: u64,
+        skipped: u64,
+        next: Option<MessageId>,
+        until: MessageId,
+    },
 }
 
 /// The reason why the leader has not carried out a request.

@@ -16,6 +16,7 @@ use super::writer::Writer;
 use crate::admin::backup::lineage_row;
 use crate::admin::wire::{AdminRequest, AdminResponse, BackupPart, Refusal};
 use crate::environment::Connection;
+use crate::error::EntityError;
 use crate::ids::{EntityId, KEY_BYTES_MAX, MessageId, NAME_BYTES_MAX, shard_of};
 use crate::mail::{Content, DEAD_LETTERS, MailChange, StoredDeadLetter, dead_letter_key, encode_row, id_in};
 use crate::record::{DAMAGED_RECORD, DUE_PREFIX, Record, due_bound, due_key, parse_due_key, record_key, type_end};
@@ -25,6 +26,8 @@ use crate::session::SILENCE_TIMEOUT;
 const PAGE_BYTES: usize = 1024 * 1024;
 /// The size of the changes by which a backup may fall behind.
 const BACKLOG_BYTES_MAX: usize = 128 * 1024 * 1024;
+/// The type and key that send retried dead letters, which thereby keep their order. No type has this name.
+const OPERATOR: (&str, &str) = ("", "");
 
 type Answer = Result<AdminResponse, Refusal>;
 
@@ -117,6 +120,7 @@ impl Coordinator {
         for (name, versions) in state.versions.types() {
             let mut report = EntityTypeOverview::default();
             (report.name, report.version) = (name.clone(), versions.hosted());
+            report.stored_version = versions.latest_stored();
             for (node, version) in versions.hosts() {
                 let mut host = EntityHost::default();
                 let load = state.members.get(&node).filter(|member| !member.peer.outbox.is_closed()).map(|member| {
@@ -161,6 +165,15 @@ impl Writer<'_> {
         let coordinator = self.coordinator;
         match request {
             AdminRequest::Overview => Ok(AdminResponse::Overview(coordinator.overview().unwrap_or_default())),
+            AdminRequest::OverviewWithVersions => {
+                let overview = coordinator.overview().unwrap_or_default();
+                let versions = overview.types.iter().map(|entity_type| entity_type.stored_version).collect();
+                Ok(AdminResponse::OverviewWithVersions(overview, versions))
+            }
+            AdminRequest::RetryDeadLetters { type_name, after, until } => {
+                let until = until.unwrap_or_else(|| coordinator.state.lock().mail.last_id());
+                self.retry_dead_letters(type_name.as_deref(), after, until, writes).await
+            }
             AdminRequest::Keys(after) => {
                 let (start, prefix_len) = (checked_record_key(&after)?, record_key(&after.type_name, "").len());
                 let (mut rows, limit) = self.scan(start.clone(), type_end(&after.type_name)).await?;
@@ -177,9 +190,8 @@ impl Writer<'_> {
             AdminRequest::Delete(entity) => self.delete(&entity, writes).await.map(AdminResponse::Done),
             AdminRequest::DeadLetters { after } => {
                 let (rows, limit) = self.scan(dead_letter_key(after), Bytes::from_static(DEAD_LETTERS.1)).await?;
-                let decode = |(key, value): &Row| Some((id_in(key)?, postcard::from_bytes(value).ok()?));
                 Ok(AdminResponse::DeadLetters(
-                    rows.iter().filter_map(decode).collect(),
+                    rows.iter().filter_map(decode_dead_letter).collect(),
                     limit.and_then(|key| id_in(&key)),
                 ))
             }
@@ -243,14 +255,39 @@ impl Writer<'_> {
                     "it cannot be retried: it was too large to keep, or is applied in part".to_owned(),
                 ));
             }
-            writes.push(state.mail.write(
-                ("", ""),
-                &MailChange::Post(letter.entity, letter.content),
-                state.placement.version(),
-            ));
+            writes.push(state.write_mail(OPERATOR, &MailChange::Post(letter.entity, letter.content)));
         }
         writes.push(state.mail.remove_dead_letter(id));
         Ok(true)
+    }
+
+    /// Retries the failed posts in a page of dead letters. Those that fail again get ids after `until`.
+    async fn retry_dead_letters(
+        &self,
+        type_name: Option<&str>,
+        after: MessageId,
+        until: MessageId,
+        writes: &mut Vec<TableWrite>,
+    ) -> Answer {
+        let (rows, limit) = self.scan(dead_letter_key(after), Bytes::from_static(DEAD_LETTERS.1)).await?;
+        let state = &mut *self.coordinator.state.lock();
+        // A letter has only the text of its error.
+        let crash_prefix = EntityError::Crashed(String::new()).to_string();
+        let (mut retried, mut skipped) = (0, 0);
+        for (id, letter) in rows.iter().filter_map(decode_dead_letter) {
+            if id > until || type_name.is_some_and(|name| name != letter.entity.type_name) {
+                continue;
+            }
+            if !matches!(letter.content, Content::Message { .. }) || letter.reason.starts_with(&crash_prefix) {
+                skipped += 1;
+                continue;
+            }
+            writes.push(state.write_mail(OPERATOR, &MailChange::Post(letter.entity, letter.content)));
+            writes.push(state.mail.remove_dead_letter(id));
+            retried += 1;
+        }
+        let next = limit.and_then(|key| id_in(&key)).filter(|next| *next < until);
+        Ok(AdminResponse::Retried { retried, skipped, next, until })
     }
 
     /// The next rows of a backup. With the last ones, it gets the ledger.
@@ -301,6 +338,10 @@ impl Writer<'_> {
         }
         self.coordinator.quorum.scan_table(after, end, PAGE_BYTES).await.map_err(|error| Refusal(error.to_string()))
     }
+}
+
+fn decode_dead_letter((key, value): &Row) -> Option<(MessageId, StoredDeadLetter)> {
+    Some((id_in(key)?, postcard::from_bytes(value).ok()?))
 }
 
 fn checked_record_key(entity: &EntityId) -> Result<Bytes, Refusal> {

@@ -2,11 +2,14 @@
 //!
 //! - `placement`: the owners of shards. `writer`: their loads and commits. `reminders`: wakes entities.
 //! - `versions`: the hosted version of each type. `post_office`: posts and dead letters. `admin`: requests of operators.
+//! - `rollouts`: types with hosts of several versions. `timekeeper`: the cluster's time.
 
 mod admin;
 mod placement;
 pub(crate) mod post_office;
 mod reminders;
+mod rollouts;
+pub(crate) mod timekeeper;
 pub(crate) mod versions;
 mod writer;
 
@@ -20,7 +23,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use starling_core::ids::{NodeId, Term};
-use starling_core::protocol::{EntityLoad, V12};
+use starling_core::protocol::{EntityLoad, V12, V13};
 use starling_quorum::{Quorum, TableError, View};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout};
@@ -29,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 use self::admin::AdminJob;
 use self::placement::Placement;
 use self::post_office::PostOffice;
+use self::timekeeper::Timekeeper;
 use self::versions::{VERSION_KEYS, Versions};
 use self::writer::QueuedBatch;
 use crate::environment::Connection;
@@ -36,6 +40,7 @@ use crate::ids::{EntityId, NAME_BYTES_MAX, SHARDS, shard_of};
 use crate::mail::COUNTS_KEY;
 use crate::node::EntityNode;
 use crate::outbox::Outbox;
+use crate::roster::Roster;
 use crate::session::SILENCE_TIMEOUT;
 use crate::topics::FILTER_BYTES;
 use crate::wire::{self, BatchMail, FromCoordinator, Join, MailState, ToCoordinator};
@@ -89,7 +94,7 @@ impl Coordinators {
             founded: terms_after,
             raft_term,
             is_fencing: self.is_fencing,
-            state: Mutex::new(State::new(terms_after, term)),
+            state: Mutex::new(State::new(&self.node, terms_after, term)),
             wake: Notify::new(),
             batches,
             admin_jobs,
@@ -132,6 +137,11 @@ struct State {
     placement: Placement,
     versions: Versions,
     mail: PostOffice,
+    timekeeper: Timekeeper,
+    /// What the nodes were last told about each other.
+    roster: Roster,
+    /// The entities for which shards were handed over since the last routes.
+    handed_over: Vec<EntityId>,
     /// The number of log entries that this coordinator has committed.
     commits: u64,
     /// The nodes that may have a lease.
@@ -145,6 +155,8 @@ struct State {
 /// A node and its latest session.
 struct Member {
     peer: Arc<Peer>,
+    /// The number of its process. A node of protocol 12 does not send it.
+    process: Option<u64>,
     last_ping: Instant,
     /// The last ping, until it is answered.
     unanswered_ping: Option<u64>,
@@ -167,8 +179,8 @@ struct Peer {
     type_names: Vec<String>,
     /// True while a batch of the session is unanswered.
     has_batch: AtomicBool,
-    /// True if the node speaks protocol 12.
-    knows_mail: bool,
+    /// The latest protocol that both sides speak.
+    protocol: u32,
     outbox: Arc<Outbox>,
 }
 
@@ -192,6 +204,7 @@ impl Coordinator {
                 () = self.run_timer() => {}
                 _ = writer::run(&self, batches, admin_jobs) => {}
                 () = reminders::run(&self) => {}
+                () = reminders::correct_distant(&self) => {}
                 () = post_office::run(&self) => {}
                 () = self.wait_for_upgrade() => {}
             }
@@ -257,7 +270,8 @@ impl Coordinator {
                     // The pings of the meantime have not been read yet.
                     state.members.values_mut().for_each(|member| member.last_ping = now);
                 }
-                if has_leader_lease {
+                self.update_time(state, &voters);
+                if has_leader_lease && state.now_ms().is_some() {
                     state.versions.update(&state.placement.hosts, &voters, now);
                     state.expire_members(now);
                     state.publish();
@@ -270,6 +284,15 @@ impl Coordinator {
             }
             let _ = timeout(TICK, self.wake.notified()).await;
         }
+    }
+
+    fn update_time(&self, state: &mut State, voters: &[NodeId]) {
+        // A voter without entity types has a session only once there is a table.
+        let may_report = |voter: &NodeId| match state.members.get(voter) {
+            Some(member) => member.peer.protocol >= V13,
+            None => self.quorum.ledger().has_table(),
+        };
+        state.timekeeper.update(self.node.environment.now_ms(), voters, may_report, Instant::now());
     }
 
     /// Grants the lease that one node, or each, has asked for. The leader's own lease was held after the request.
@@ -336,7 +359,7 @@ impl Coordinator {
             node,
             type_names,
             has_batch: AtomicBool::new(false),
-            knows_mail: protocol >= V12,
+            protocol,
             outbox: Arc::clone(outbox),
         });
         let mut state = self.state.lock();
@@ -347,6 +370,7 @@ impl Coordinator {
         let former = state.members.remove(&node).inspect(|former| former.peer.outbox.close());
         let member = Member {
             peer: Arc::clone(&peer),
+            process: None,
             last_ping: Instant::now(),
             unanswered_ping: None,
             is_welcomed: false,
@@ -369,12 +393,22 @@ impl Coordinator {
         match item {
             ToCoordinator::Ping { sent_us } => {
                 (member.last_ping, member.unanswered_ping) = (Instant::now(), Some(sent_us));
+                // A leader without a lease stays silent, so that the node looks for another.
+                if peer.protocol >= V13 && self.has_leader_lease() {
+                    peer.outbox.push(&state.timekeeper.message(sent_us, Instant::now()));
+                }
                 self.answer_pings(state, Some(peer.node));
                 return Some(());
             }
             ToCoordinator::Released(fence) => {
                 state.placement.release(peer.node, peer.type_names.get(fence.type_index as usize)?, fence);
             }
+            ToCoordinator::Clock(report) => {
+                state.timekeeper.record(peer.node, report, Instant::now());
+                return Some(());
+            }
+            ToCoordinator::Process(number) => member.process = Some(number),
+            ToCoordinator::Handover(handover) => state.hand_over(peer, handover)?,
             ToCoordinator::Leave => state.placement.leave(peer.node),
             ToCoordinator::Subscribe(filter) if filter.len() == FILTER_BYTES => {
                 (member.filter, member.awaited_filters) = (filter, Some(state.filters_version + 1));
@@ -396,16 +430,24 @@ impl Coordinator {
 }
 
 impl State {
-    fn new(founded: Term, term: Term) -> State {
+    fn new(node: &EntityNode, founded: Term, term: Term) -> State {
         State {
             placement: Placement::new(term.0),
             versions: Versions::new(founded),
             mail: PostOffice::new(term.0),
+            timekeeper: Timekeeper::new(node.environment.node(), node.clock.now_ms(), Instant::now()),
+            roster: Roster::default(),
+            handed_over: Vec::new(),
             commits: 0,
             members: BTreeMap::new(),
             filters_version: 0,
             changed_filters: BTreeSet::new(),
         }
+    }
+
+    /// The cluster's time. Nothing is served before it is known.
+    fn now_ms(&self) -> Option<u64> {
+        self.timekeeper.time_ms(Instant::now())
     }
 
     /// Removes the nodes whose leases have ended. One with an open session gets longer, since it may only be busy.
@@ -431,7 +473,9 @@ impl State {
     /// Tells the nodes whether the cluster takes posts, if that has changed.
     fn publish_mail_state(&mut self) {
         let state = self.mail.state();
-        for member in self.members.values_mut().filter(|member| member.peer.knows_mail && member.mail_state != state) {
+        for member in
+            self.members.values_mut().filter(|member| member.peer.protocol >= V12 && member.mail_state != state)
+        {
             member.mail_state = state;
             member.peer.outbox.push(&FromCoordinator::MailState(state));
         }
@@ -440,6 +484,7 @@ impl State {
     /// Sends the changed routes and filters to all nodes, and everything to new ones.
     fn publish(&mut self) {
         self.publish_mail_state();
+        self.publish_roster();
         // A type whose version is not decided yet gets no owners.
         let hosted = |name: &str| self.versions.types().get(name).map_or(u32::MAX, |versions| versions.hosted());
         let (types, version) = (self.placement.rebalance(hosted), self.placement.version());
@@ -454,6 +499,10 @@ impl State {
         let seen_by_all = self.members.values().map(|member| member.filters_seen).min();
         for member in self.members.values_mut() {
             let outbox = &member.peer.outbox;
+            if !member.is_welcomed && member.peer.protocol >= V13 {
+                // The node needs the time before its first handler.
+                outbox.push(&self.timekeeper.message(member.unanswered_ping.unwrap_or(0), Instant::now()));
+            }
             match std::mem::replace(&mut member.is_welcomed, true) {
                 true => routes.iter().chain(&filters).for_each(|update| outbox.push(update)),
                 false => welcome.iter().flatten().for_each(|update| outbox.push(update)),
@@ -462,6 +511,7 @@ impl State {
                 outbox.push(&FromCoordinator::Subscribed);
             }
         }
+        self.wake_handed_over();
     }
 
     fn filters_of(&self, nodes: impl IntoIterator<Item = NodeId>) -> FromCoordinator {

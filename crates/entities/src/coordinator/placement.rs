@@ -40,6 +40,16 @@ struct Owner {
     /// The version of the type in the node's program; 0 if it is volatile.
     version: u32,
     is_draining: bool,
+    /// True if it has got the shard from a host of another version.
+    is_borrower: bool,
+}
+
+impl HostInfo {
+    /// Its version of a type, if it takes shards of that now.
+    pub(super) fn offered_version(&self, type_name: &str) -> Option<u32> {
+        let version = self.types.iter().find(|(name, _)| name == type_name).map(|(_, version)| *version);
+        version.filter(|_| self.is_connected && !self.is_leaving)
+    }
 }
 
 impl Placement {
@@ -95,6 +105,15 @@ impl Placement {
             owners[usize::from(fence.shard)] = None;
             self.changed.insert(type_name.to_owned());
         }
+    }
+
+    /// Gives a free shard to a host of a later version than the hosted one, and returns its epoch.
+    pub(super) fn lend(&mut self, type_name: &str, shard: u8, node: NodeId, version: u32) -> Option<Epoch> {
+        let owner = Some(&mut self.types.get_mut(type_name)?[usize::from(shard)]).filter(|owner| owner.is_none())?;
+        self.version.number += 1;
+        *owner = Some(Owner { node, epoch: self.version, version, is_draining: false, is_borrower: true });
+        self.changed.insert(type_name.to_owned());
+        Some(self.version)
     }
 
     /// Takes a durable shard from its owner, whose commits are refused from now on.
@@ -155,15 +174,13 @@ fn rebalance_type(
     hosts: &BTreeMap<NodeId, HostInfo>,
     last_epoch: &mut Epoch,
 ) {
-    let version_on = |host: &HostInfo| {
-        let version = host.types.iter().find(|(other, _)| other == name).map(|(_, version)| *version);
-        version.filter(|_| host.is_connected && !host.is_leaving)
-    };
-    let eligible = hosts.iter().filter(|(_, host)| version_on(host) == Some(version));
+    let eligible = hosts.iter().filter(|(_, host)| host.offered_version(name) == Some(version));
     let mut loads: BTreeMap<NodeId, usize> = eligible.map(|(node, _)| (*node, 0)).collect();
     for owner in owners.iter_mut().flatten().filter(|owner| !owner.is_draining) {
+        let is_staying = hosts.get(&owner.node).is_some_and(|host| !host.is_leaving);
         match loads.get_mut(&owner.node) {
             Some(load) => *load += 1,
+            None if owner.is_borrower && owner.version > version && is_staying => {}
             None => owner.is_draining = hosts.get(&owner.node).is_some_and(|host| host.is_connected),
         }
     }
@@ -171,7 +188,7 @@ fn rebalance_type(
         let Some((node, load)) = loads.iter_mut().min_by_key(|(_, load)| **load) else { return };
         *load += 1;
         last_epoch.number += 1;
-        *owner = Some(Owner { node: *node, epoch: *last_epoch, version, is_draining: false });
+        *owner = Some(Owner { node: *node, epoch: *last_epoch, version, is_draining: false, is_borrower: false });
     }
     if owners.iter().flatten().all(|owner| !owner.is_draining) {
         start_moves(owners, loads);

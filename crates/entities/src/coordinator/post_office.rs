@@ -4,14 +4,15 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::protocol::V12;
 use starling_quorum::{Quorum, Row, TableError, TableWrite};
 use tokio::time::sleep;
 
 use super::Coordinator;
-use crate::ids::{EntityId, Epoch, MessageId};
+use crate::ids::{EntityId, Epoch, MessageId, hash};
 use crate::mail::{
-    COUNTS_KEY, INBOXES, LETTERS_MAX, MailChange, MailCounts, Post, dead_letter_key, encode_row, id_in, inbox_key,
-    parse_inbox_key,
+    COUNTS_KEY, INBOXES, LETTERS_MAX, MailChange, MailCounts, Origin, Post, dead_letter_key, encode_row, id_in,
+    inbox_key, parse_inbox_key,
 };
 use crate::wire::{FromCoordinator, InboxPage, MailState};
 
@@ -48,6 +49,11 @@ impl PostOffice {
         self.counts.get_or_insert_default();
     }
 
+    /// No post or dead letter has a later id.
+    pub(super) fn last_id(&self) -> MessageId {
+        self.last_id
+    }
+
     pub(super) fn counts(&self) -> MailCounts {
         self.counts.unwrap_or_default()
     }
@@ -61,15 +67,17 @@ impl PostOffice {
     }
 
     /// The write for a change of the entity with this type and key. `epoch` is the latest one.
-    pub(super) fn write(&mut self, (type_name, key): (&str, &str), change: &MailChange, epoch: Epoch) -> TableWrite {
+    fn write(&mut self, (type_name, key): (&str, &str), change: &MailChange, epoch: Epoch, now_ms: u64) -> TableWrite {
         let counts = self.counts.get_or_insert_default();
         self.last_id.sequence += 1;
         match change {
             MailChange::Post(receiver, content) => {
                 counts.posts += 1;
                 self.receivers.insert(receiver.clone());
-                let post = Post { content: content.clone(), stored_in: epoch };
-                (inbox_key(&receiver.type_name, &receiver.key, self.last_id), encode_row(&post))
+                let sender = u64::from(hash(type_name)) << 32 | u64::from(hash(key));
+                let origin = Some(Origin { sender, stored_ms: now_ms });
+                let post = Post { content: content.clone(), stored_in: epoch, origin };
+                (inbox_key(&receiver.type_name, &receiver.key, self.last_id), post.encode())
             }
             MailChange::Consume(id) => {
                 counts.posts = counts.posts.saturating_sub(1);
@@ -125,13 +133,13 @@ pub(super) async fn read_inbox(quorum: &Quorum, type_name: &str, key: &str, afte
     let (after, end) = (inbox_key(type_name, key, after), inbox_key(type_name, key, MessageId::MAX));
     let scanned = first_rows(quorum, after, end).await;
     let (rows, limit) = scanned.inspect_err(|error| tracing::error!(%error, "posts are delayed")).unwrap_or_default();
-    let decode = |(key, value): &(Bytes, Bytes)| Some((id_in(key)?, postcard::from_bytes(value).ok()?));
+    let decode = |(key, value): &(Bytes, Bytes)| Some((id_in(key)?, Post::decode(value)?));
     let posts: Vec<_> = rows.iter().take(PAGE_POSTS_MAX).map_while(decode).collect();
     let has_more = (limit.is_some() || rows.len() > PAGE_POSTS_MAX) && !posts.is_empty();
     InboxPage { posts, has_more }
 }
 
-/// Wakes the entities that have posts, in case their shards have moved. Never returns.
+/// Wakes the entities that have posts, in case their shards have moved or a retry is due. Never returns.
 pub(super) async fn run(coordinator: &Coordinator) {
     loop {
         sleep(SCAN_INTERVAL).await;
@@ -153,9 +161,14 @@ pub(super) async fn run(coordinator: &Coordinator) {
 }
 
 impl super::State {
+    /// The write for a change of the entity with this type and key.
+    pub(super) fn write_mail(&mut self, writer: (&str, &str), change: &MailChange) -> TableWrite {
+        self.mail.write(writer, change, self.placement.version(), self.now_ms().unwrap_or(0))
+    }
+
     pub(super) fn wake_receivers(&self, receivers: impl IntoIterator<Item = EntityId>) {
         for entity in receivers {
-            if let Some(peer) = self.owner_of(&entity).filter(|peer| peer.knows_mail) {
+            if let Some(peer) = self.owner_of(&entity).filter(|peer| peer.protocol >= V12) {
                 peer.outbox.push(&FromCoordinator::Mail(entity));
             }
         }

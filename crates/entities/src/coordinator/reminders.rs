@@ -4,10 +4,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_quorum::TableError;
 use tokio::time::{Instant, sleep};
 
 use super::Coordinator;
-use crate::record::{DUE_PREFIX, due_bound, parse_due_key};
+use crate::ids::EntityId;
+use crate::record::{DUE_PREFIX, Record, due_bound, parse_due_key, record_key};
 use crate::wire::FromCoordinator;
 
 const SCAN_INTERVAL: Duration = Duration::from_millis(100);
@@ -15,6 +17,11 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(100);
 const RESCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// The size of the keys of one scan, which limits the rate of reminders.
 const SCAN_BYTES: usize = 128 * 1024;
+/// The sizes of the keys and of the records that a search for distant reminders reads in each interval.
+const SEARCH_KEY_BYTES: usize = 32 * 1024;
+const SEARCH_RECORD_BYTES: usize = 1024 * 1024;
+/// The longest pause before that search is repeated, while it finds reminders that no host corrects.
+const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// Never returns.
 pub(super) async fn run(coordinator: &Coordinator) {
@@ -24,9 +31,13 @@ pub(super) async fn run(coordinator: &Coordinator) {
         if !coordinator.quorum.ledger().has_table() {
             continue;
         }
-        let now_ms = coordinator.node.environment.now_ms();
-        let (rows, limit) = match coordinator.quorum.scan_table(cursor.clone(), due_bound(now_ms + 1), SCAN_BYTES).await
-        {
+        let Some(now_ms) = coordinator.state.lock().now_ms() else { continue };
+        let end = due_bound(now_ms.saturating_add(1));
+        if cursor >= end {
+            // The time was set back.
+            cursor = Bytes::from_static(DUE_PREFIX);
+        }
+        let (rows, limit) = match coordinator.quorum.scan_table(cursor.clone(), end, SCAN_BYTES).await {
             Ok(scanned) => scanned,
             Err(error) => {
                 tracing::error!(%error, "reminders are delayed");
@@ -36,14 +47,76 @@ pub(super) async fn run(coordinator: &Coordinator) {
         };
         let state = coordinator.state.lock();
         for entity in rows.iter().filter_map(|(key, _)| parse_due_key(key)) {
-            if let Some(peer) = state.owner_of(&entity) {
-                peer.outbox.push(&FromCoordinator::Wake { entity, now_ms });
-            }
+            state.wake_for_reminders(entity, now_ms);
         }
         if limit.is_none() && Instant::now() >= rescan_at {
             (cursor, rescan_at) = (Bytes::from_static(DUE_PREFIX), Instant::now() + RESCAN_INTERVAL);
         } else if let Some(last) = limit.or_else(|| rows.last().map(|(key, _)| key.clone())) {
             cursor = last;
+        }
+    }
+}
+
+/// Has the periodic reminders corrected that are more than a period away. There can be such reminders from earlier
+/// leaders, and whenever the time was set back. Never returns.
+pub(super) async fn correct_distant(coordinator: &Coordinator) {
+    coordinator.is_serving.cancelled().await;
+    loop {
+        let setbacks = coordinator.state.lock().timekeeper.setbacks;
+        let next_setback = async {
+            while coordinator.state.lock().timekeeper.setbacks == setbacks {
+                sleep(SCAN_INTERVAL).await;
+            }
+        };
+        let search = async {
+            let mut pause = RESCAN_INTERVAL / 2;
+            // The second search finds the writes that were still on their way during the first.
+            let mut clean_searches = 0;
+            while clean_searches < 2 && coordinator.quorum.ledger().has_table() {
+                sleep(pause).await;
+                clean_searches += usize::from(matches!(wake_distant(coordinator).await, Ok(0)));
+                pause = SEARCH_PAUSE_MAX.min(4 * pause);
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            () = next_setback => {}
+            () = search => {}
+        }
+    }
+}
+
+/// Wakes the entities with a reminder that is too distant, and returns their number. Only their records have the periods.
+async fn wake_distant(coordinator: &Coordinator) -> Result<usize, TableError> {
+    let quorum = &coordinator.quorum;
+    let mut after = coordinator.state.lock().now_ms().map(due_bound);
+    let mut count = 0;
+    while let Some(start) = after {
+        let (rows, limit) = quorum.scan_table(start, due_bound(u64::MAX), SEARCH_KEY_BYTES).await?;
+        let mut entities: Vec<EntityId> = rows.iter().filter_map(|(key, _)| parse_due_key(key)).collect();
+        while !entities.is_empty() {
+            let keys = entities.iter().map(|entity| record_key(&entity.type_name, &entity.key)).collect();
+            let records = quorum.read_table(keys, SEARCH_RECORD_BYTES).await?;
+            let now_ms = coordinator.state.lock().now_ms().unwrap_or(u64::MAX);
+            for (entity, row) in entities.drain(..records.len()).zip(records) {
+                let record = row.and_then(|row| Record::decode(&row).ok()).unwrap_or_default();
+                if record.reminders.iter().any(|reminder| reminder.is_too_distant(now_ms)) {
+                    coordinator.state.lock().wake_for_reminders(entity, now_ms);
+                    count += 1;
+                }
+            }
+            sleep(SCAN_INTERVAL).await;
+        }
+        after = limit;
+    }
+    Ok(count)
+}
+
+impl super::State {
+    pub(super) fn wake_for_reminders(&self, entity: EntityId, now_ms: u64) {
+        if let Some(peer) = self.owner_of(&entity) {
+            peer.outbox.push(&FromCoordinator::Wake { entity, now_ms });
         }
     }
 }

@@ -1,10 +1,11 @@
 //! Decides which version of each type is hosted. It does no I/O.
 //!
-//! A program cannot read the states of a later version. So a version is hosted only once all known hosts have it or a
-//! later one, or once an operator has accepted it. An absent host stays known for as long as it may return:
+//! A program cannot read the states of a later version. So a version is hosted only once all awaited hosts have it or a
+//! later one, or once an operator has accepted it. A host that was lost is awaited, since it may be restarting:
 //!
-//! - a voter, until it has lost its vote, and then as any other node;
-//! - another node, until it has left gracefully, a new node has taken its place, or [`ABSENCE_MAX`] has passed.
+//! - for [`ABSENCE_MAX`], during which calls wait if it was the last one of its version;
+//! - for half of that if others of its version run, so that it does not stall the end of a later rollout;
+//! - unless it votes, only until a new node has taken its place.
 //!
 //! A new node of another version may be the successor of some other host. So such nodes take the place of absent ones
 //! only once there are as many of them as there were hosts.
@@ -23,7 +24,7 @@ use crate::mail::encode_row;
 
 /// The keys of all types are between these two. Each is the first one and the type's name.
 pub(super) const VERSION_KEYS: (&[u8], &[u8]) = (b"\0v", b"\0w");
-const ABSENCE_MAX: Duration = Duration::from_secs(3600);
+const ABSENCE_MAX: Duration = Duration::from_secs(10);
 
 /// The versions of all types.
 pub(super) struct Versions {
@@ -41,25 +42,54 @@ pub(super) struct Versions {
 pub(crate) struct TypeVersions {
     /// The hosts belong to this cluster, and not to one that was restored from it.
     cluster: Term,
-    /// The latest version that states may have.
+    /// The latest version that was hosted.
     stored: u32,
     /// The number of hosts when they last had one version.
     size: usize,
     hosts: BTreeMap<NodeId, KnownHost>,
+    /// The latest version that a borrowed shard has written. It follows the other fields, where protocol 12 ignores it.
+    #[serde(skip)]
+    borrowed: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct KnownHost {
     version: u32,
-    /// True if it has left gracefully, or a new node has taken its place.
+    /// True if it is not awaited. Only a voter stays known then.
     is_replaced: bool,
 }
 
 impl TypeVersions {
     /// The lowest version that reads all states. If no host has one, the others serve the states that they can read.
     pub(super) fn hosted(&self) -> u32 {
-        let versions = || self.hosts.values().map(|host| host.version);
-        versions().filter(|version| *version >= self.stored).min().or_else(|| versions().max()).unwrap_or(self.stored)
+        self.hosted_without(None)
+    }
+
+    fn hosted_without(&self, stopped: Option<NodeId>) -> u32 {
+        let awaited = self.hosts.iter().filter(|(node, host)| !host.is_replaced && Some(**node) != stopped);
+        let versions = awaited.map(|(_, host)| host.version);
+        let lowest = versions.clone().filter(|version| *version >= self.stored).min();
+        lowest.or_else(|| versions.max()).unwrap_or(self.stored)
+    }
+
+    /// The latest version that a state may have.
+    pub(super) fn latest_stored(&self) -> u32 {
+        self.stored.max(self.borrowed)
+    }
+
+    /// The hosts without which some entities could not be served. `running` has the hosts of each version.
+    pub(super) fn last_hosts(&self, running: &BTreeMap<u32, Vec<NodeId>>) -> Vec<NodeId> {
+        let mut last_hosts = Vec::new();
+        for (&version, nodes) in running.range(self.hosted()..) {
+            let &[node] = &nodes[..] else { continue };
+            let mut others = running.keys().filter(|other| **other != version);
+            let has_reader = others.clone().any(|other| *other >= version.min(self.latest_stored()));
+            let next_hosted = self.hosted_without(Some(node));
+            if !has_reader || !others.any(|other| *other == next_hosted) {
+                last_hosts.push(node);
+            }
+        }
+        last_hosts
     }
 
     /// The known hosts with their versions.
@@ -76,7 +106,8 @@ impl Versions {
     /// Adds stored rows.
     pub(super) fn load(&mut self, rows: &[Row]) {
         for (key, value) in rows {
-            let Ok(mut versions) = postcard::from_bytes::<TypeVersions>(value) else { continue };
+            let Ok((mut versions, rest)) = postcard::take_from_bytes::<TypeVersions>(value) else { continue };
+            versions.borrowed = postcard::from_bytes(rest).unwrap_or(0);
             if std::mem::replace(&mut versions.cluster, self.cluster) != self.cluster {
                 versions.hosts.clear();
             }
@@ -106,7 +137,7 @@ impl Versions {
                 let stored = hosts.values().map(|host| host.version).max().unwrap_or(0);
                 self.types.insert(
                     (*name).to_owned(),
-                    TypeVersions { cluster: self.cluster, stored, size: 0, hosts: BTreeMap::new() },
+                    TypeVersions { cluster: self.cluster, stored, size: 0, hosts: BTreeMap::new(), borrowed: 0 },
                 );
             }
         }
@@ -115,22 +146,25 @@ impl Versions {
             let (before, present) = (versions.clone(), present.remove(name.as_str()).unwrap_or_default());
             for (_, new) in present.iter().filter(|(node, _)| is_present(node) && !before.hosts.contains_key(node)) {
                 let peers = present.values().filter(|host| host.version == new.version && !host.is_replaced).count();
-                let mut absent: Vec<_> =
-                    versions.hosts.iter_mut().filter(|(node, host)| !is_present(node) && !host.is_replaced).collect();
-                absent.sort_by_key(|(node, _)| voters.contains(node));
+                let is_replaceable = |node: &NodeId| !is_present(node) && !voters.contains(node);
+                let absent = versions.hosts.iter_mut().filter(|(node, host)| is_replaceable(node) && !host.is_replaced);
                 let is_complete = peers >= versions.size;
-                let replaced = absent.into_iter().filter(|(_, host)| is_complete || host.version == new.version);
+                let replaced = absent.filter(|(_, host)| is_complete || host.version == new.version);
                 replaced.take(if is_complete { usize::MAX } else { 1 }).for_each(|(_, host)| host.is_replaced = true);
             }
             versions.hosts.retain(|node, _| !is_present(node));
+            let running: BTreeSet<u32> =
+                present.values().filter(|host| !host.is_replaced).map(|host| host.version).collect();
             versions.hosts.extend(present);
-            versions.hosts.retain(|node, host| {
-                is_present(node) || {
-                    let since = *absent_since.entry(*node).or_insert(*self.absent_since.get(node).unwrap_or(&now));
-                    voters.contains(node) || !(host.is_replaced || now - since >= ABSENCE_MAX)
-                }
-            });
-            versions.stored = versions.stored.max(versions.hosted());
+            for (node, host) in versions.hosts.iter_mut().filter(|(node, _)| !is_present(node)) {
+                let since = *absent_since.entry(*node).or_insert(*self.absent_since.get(node).unwrap_or(&now));
+                let time_limit = if running.contains(&host.version) { ABSENCE_MAX / 2 } else { ABSENCE_MAX };
+                host.is_replaced |= now - since >= time_limit;
+            }
+            versions.hosts.retain(|node, host| is_present(node) || voters.contains(node) || !host.is_replaced);
+            if running.contains(&versions.hosted()) {
+                versions.stored = versions.stored.max(versions.hosted());
+            }
             if versions.hosts.values().all(|host| host.version == versions.stored) {
                 versions.size = versions.hosts.len();
             }
@@ -156,6 +190,15 @@ impl Versions {
         Ok(())
     }
 
+    /// Notes that a state of this version is about to be committed.
+    pub(super) fn note_state(&mut self, name: &str, version: u32) {
+        if let Some(versions) = self.types.get_mut(name).filter(|versions| version > versions.latest_stored()) {
+            tracing::warn!(entity_type = name, version, "an entity has a new version, and cannot be rolled back");
+            versions.borrowed = version;
+            self.changed.insert(name.to_owned());
+        }
+    }
+
     pub(super) fn has_changes(&self) -> bool {
         !self.changed.is_empty()
     }
@@ -163,7 +206,8 @@ impl Versions {
     /// The rows that have changed. They must be committed no later than the states that depend on them.
     pub(super) fn take_writes(&mut self) -> Vec<TableWrite> {
         let write = |name: String| {
-            (Bytes::from([VERSION_KEYS.0, name.as_bytes()].concat()), self.types.get(&name).and_then(encode_row))
+            let row = self.types.get(&name).and_then(|versions| encode_row(&(versions, versions.borrowed)));
+            (Bytes::from([VERSION_KEYS.0, name.as_bytes()].concat()), row)
         };
         std::mem::take(&mut self.changed).into_iter().map(write).collect()
     }
@@ -201,14 +245,15 @@ mod tests {
     #[test]
     fn a_version_is_hosted_once_all_voters_have_it_and_is_not_taken_back() {
         let (old, canary, new) = (&[(1, 1), (2, 1)][..], &[(1, 1), (2, 2)][..], &[(1, 2), (2, 2)][..]);
-        assert_hosted(&[(old, 1), (canary, 1), (&[(-1, 1), (2, 2)], 1), (&[(2, 2), (3, 2)], 1), (new, 2)]);
+        assert_hosted(&[(old, 1), (canary, 1), (&[(2, 2), (3, 2)], 1), (new, 2)]);
+        assert_hosted(&[(old, 1), (canary, 1), (&[(-1, 1), (2, 2)], 2)]);
         assert_hosted(&[(old, 1), (canary, 1), (old, 1), (new, 2), (canary, 2), (&[(1, 1)], 2), (old, 1), (canary, 2)]);
     }
 
     #[test]
     fn a_host_without_a_vote_is_awaited_until_it_has_left_or_is_replaced() {
         let (old, canary, crashed) = ((&[(3, 1)][..], 1), (&[(3, 1), (4, 2)][..], 1), (&[(4, 2)][..], 1));
-        assert_hosted(&[old, canary, (&[(-3, 1), (4, 2)], 1), (&[(4, 2)], 2)]);
+        assert_hosted(&[old, canary, (&[(-3, 1), (4, 2)], 2), (&[(4, 2)], 2)]);
         assert_hosted(&[old, canary, crashed, (&[(4, 2), (5, 2)], 2)]);
         let (two, half) = ((&[(3, 1), (4, 1)][..], 1), (&[(4, 1), (5, 2)][..], 1));
         assert_hosted(&[two, half, (&[(-4, 1), (5, 2)], 1), (&[(5, 2)], 1)]);

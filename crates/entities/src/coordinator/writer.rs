@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use starling_core::protocol::V11;
+use starling_core::protocol::{V11, V13};
 use starling_quorum::{TableError, TableWrite};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -24,7 +24,7 @@ use crate::host::{BATCH_BYTES, BATCH_OPERATIONS_MAX};
 use crate::ids::{KEY_BYTES_MAX, NAME_BYTES_MAX, shard_of};
 use crate::linger::Linger;
 use crate::mail::MailChange;
-use crate::record::{DAMAGED_RECORD, due_key, record_key};
+use crate::record::{DAMAGED_RECORD, Record, due_key, record_key};
 use crate::wire::{Batch, BatchDone, BatchMail, FromCoordinator, InboxPage};
 
 /// The size above which a batch is malformed. A host stops at [`BATCH_BYTES`], plus one record and its mail.
@@ -113,7 +113,19 @@ impl QueuedBatch {
     fn add_mail(&self, is_current: &[bool], state: &mut State, rows: &mut Vec<TableWrite>) {
         for (write, change) in &self.mail.changes {
             if is_current[self.batch.writes[*write as usize].fence as usize] {
-                rows.push(state.mail.write(self.writer_of(*write), change, state.placement.version()));
+                rows.push(state.write_mail(self.writer_of(*write), change));
+            }
+        }
+    }
+
+    /// Notes the versions of the written states, since a borrowed shard has a later one than is hosted.
+    fn note_versions(&self, is_current: &[bool], state: &mut State) {
+        if state.roster.rollouts.is_empty() {
+            return;
+        }
+        for write in self.batch.writes.iter().filter(|write| is_current[write.fence as usize]) {
+            if let Some(version) = write.record.as_deref().and_then(Record::peek_version) {
+                state.versions.note_state(self.type_name(write.fence), version);
             }
         }
     }
@@ -208,6 +220,10 @@ impl Writer<'_> {
             queued.peer.has_batch.store(false, Ordering::SeqCst);
             queued.peer.outbox.push(&match pages.is_empty() {
                 true => FromCoordinator::BatchDone(done),
+                false if queued.peer.protocol >= V13 => {
+                    let origins = pages.iter().flat_map(|page| &page.posts).map(|(_, post)| post.origin).collect();
+                    FromCoordinator::MailBatchDoneWithOrigins(done, pages, origins)
+                }
                 false => FromCoordinator::MailBatchDone(done, pages),
             });
         }
@@ -220,6 +236,7 @@ impl Writer<'_> {
         let mut rows = Vec::new();
         for (queued, is_current) in batches.iter().zip(&checks) {
             queued.add_writes(is_current, &mut rows);
+            queued.note_versions(is_current, &mut coordinator.state.lock());
             queued.add_mail(is_current, &mut coordinator.state.lock(), &mut rows);
         }
         self.commit(rows).await?;
@@ -238,6 +255,10 @@ impl Writer<'_> {
         let Coordinator { quorum, state, raft_term, .. } = self.coordinator;
         if quorum.ledger().has_table() {
             let state = &mut *state.lock();
+            if state.versions.has_changes() {
+                // A host must know that it is the last one for a state before that state is acknowledged.
+                state.publish_roster();
+            }
             rows.extend(state.versions.take_writes().into_iter().chain(state.mail.take_write()));
             state.publish_mail_state();
         }

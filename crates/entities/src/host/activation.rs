@@ -6,8 +6,8 @@
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -16,24 +16,28 @@ use tokio::time::timeout;
 use tracing::Instrument;
 
 use super::committer::{PendingRecord, Waiter};
-use super::run::{Cause, Change, Run};
-use super::{IncomingCall, Ownership, Work};
+use super::inbox::Inbox;
+use super::run::{Cause, Change, Ending, Run, shorten};
+use super::{IncomingCall, Mailbox, Ownership, Work, handover};
+use crate::clock::{TOLERANCE_MS, millis};
 use crate::context::Invocation;
 use crate::entity::StoredState;
 use crate::error::EntityError;
-use crate::ids::MessageId;
-use crate::mail::{Content, MAIL_BYTES_MAX, MailChange, Post};
+use crate::mail::MAIL_BYTES_MAX;
 use crate::node::{Entities, EntityNode};
 use crate::receipts::Outcome;
-use crate::record::{Record, Reminder};
-use crate::registry::{EntityType, HandlerFn, Instance};
+use crate::record::Record;
+use crate::registry::{EntityType, HandlerFn, Instance, Persistence, STATE_BYTES_MAX};
 use crate::router::cycles::CURRENT_ENTITY;
 use crate::suspicions::LOAD_PAUSE_MINUTES;
+use crate::unknown_fields::UnknownFields;
 
 /// The uncertainty of the leader's time at which a shard was assigned.
 const ASSIGNMENT_SLACK_MS: u64 = 1_000;
-/// The longest message of a panic that is sent to the caller, in characters.
-const PANIC_CHARS_MAX: usize = 1_000;
+/// The number of round trips to the leader before an entity's first post starts: a load, a read and a mark.
+const ROUND_TRIPS_TO_START: usize = 3;
+/// The largest size of an entity's unknown fields, with their paths.
+const UNKNOWN_BYTES_MAX: usize = 2 * STATE_BYTES_MAX;
 
 /// An entity in memory.
 pub(super) struct Activation {
@@ -41,12 +45,12 @@ pub(super) struct Activation {
     instance: Option<Instance>,
     /// The encoding of a durable `instance`, by which a change is detected.
     encoded: Bytes,
+    /// The stored fields that `encoded` lacks.
+    unknown_fields: UnknownFields,
     /// The committer has a clone for each uncommitted operation. That of a volatile entity has only receipts.
-    record: Arc<Mutex<PendingRecord>>,
-    /// The last post that was handled. Its row stays in the inbox until that is committed.
-    last_post: Option<MessageId>,
-    /// True if the next post has been reported as undeliverable.
-    is_inbox_blocked: bool,
+    pub(super) record: Arc<Mutex<PendingRecord>>,
+    /// `None` until the entity gets a post.
+    pub(super) inbox: Option<Box<Inbox>>,
 }
 
 impl Activation {
@@ -56,7 +60,7 @@ impl Activation {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.encoded.len() + self.record.lock().record.receipts.bytes()
+        self.encoded.len() + self.unknown_fields.bytes() + self.record.lock().record.receipts.bytes()
     }
 }
 
@@ -72,11 +76,11 @@ pub(super) async fn run(
     CURRENT_ENTITY.scope(entity, runner.run(idle)).await;
 }
 
-struct Runner {
-    node: Arc<EntityNode>,
-    definition: &'static EntityType,
-    ownership: Arc<Ownership>,
-    key: Arc<str>,
+pub(super) struct Runner {
+    pub(super) node: Arc<EntityNode>,
+    pub(super) definition: &'static EntityType,
+    pub(super) ownership: Arc<Ownership>,
+    pub(super) key: Arc<str>,
 }
 
 impl Runner {
@@ -90,8 +94,8 @@ impl Runner {
                         instance: None,
                         encoded: Bytes::new(),
                         record,
-                        last_post: None,
-                        is_inbox_blocked: false,
+                        unknown_fields: UnknownFields::default(),
+                        inbox: None,
                     }));
                 }
                 Err(error) => return self.reject_all(&error),
@@ -145,88 +149,44 @@ impl Runner {
                 activation.record.lock().is_dirty |= is_resent;
                 run.answer(outcome).await;
             }
-            None => drop(self.execute(activation, &run, handler, is_resent).await),
+            None => drop(self.execute(activation, &run, handler.map_err(|error| *error), is_resent).await),
         }
     }
 
-    /// Handles the reminders that are due at the leader's time `now_ms`, earliest first.
+    /// Handles the earliest reminder that is due at the cluster's time `now_ms`. Each other one gets a turn of its own.
     async fn handle_reminders(&self, activation: &mut Activation, now_ms: u64) {
         let Some(persistence) = &self.definition.persistence else { return };
-        let assigned_ms = now_ms.saturating_sub(self.ownership.since.elapsed().as_millis() as u64);
+        // The time may have been set back since the entity was woken.
+        let now_ms = now_ms.min(self.node.now_ms().saturating_add(TOLERANCE_MS));
         let mut due = activation.record.lock().record.reminders.clone();
         due.retain(|reminder| reminder.due_ms <= now_ms);
-        due.sort_by_key(|reminder| reminder.due_ms);
-        for reminder in due {
-            // An earlier handler may have cancelled or replaced it.
-            if activation.record.lock().record.reminders.contains(&reminder) {
-                let may_be_retry = reminder.due_ms < assigned_ms + ASSIGNMENT_SLACK_MS;
-                let run = self.new_run(activation, Cause::Reminder { reminder, now_ms });
-                // Only a post can fail.
-                self.execute(activation, &run, persistence.remind, may_be_retry).await.ok();
-            }
+        if due.len() > 1 {
+            self.with_mailbox(|mailbox| mailbox.wake_ms = mailbox.wake_ms.or(Some(now_ms)));
         }
-        let is_purged = activation.record.lock().purge(self.node.environment.now_ms());
-        if is_purged {
+        if let Some(reminder) = due.into_iter().min_by_key(|reminder| reminder.due_ms) {
+            let assigned_ms = self.node.now_ms().saturating_sub(millis(self.ownership.since.elapsed()));
+            let may_be_retry = reminder.due_ms < assigned_ms.saturating_add(ASSIGNMENT_SLACK_MS);
+            let run = self.new_run(activation, Cause::Reminder { reminder, now_ms });
+            self.execute(activation, &run, Ok(persistence.remind), may_be_retry).await;
+        }
+        activation.record.lock().limit_reminders(self.node.now_ms());
+        let is_dirty = activation.record.lock().purge(self.node.now_ms());
+        if is_dirty {
             self.node.host.committer.commit(&self.ownership, &self.key, &activation.record, Waiter::Nobody).await;
         }
     }
 
-    /// Handles a page of the inbox. `None` if the shard has moved meanwhile.
-    async fn handle_mail(&self, activation: &mut Activation) -> Option<()> {
-        let (host, after) = (&self.node.host, activation.last_post);
-        let page = host.committer.read_inbox(&self.ownership, &self.key, after.unwrap_or_default()).await?;
-        for (id, Post { content, stored_in }) in page.posts {
-            // Each crash leaves fewer posts before the one that has caused it, so that gets into a first page.
-            let may_be_retry =
-                after.is_none() && stored_in < self.ownership.fence.epoch && !activation.is_inbox_blocked;
-            if host.with_shard(&self.ownership, |shard| shard.is_draining)? {
-                return Some(());
-            }
-            if let Err(error) = self.handle_post(activation, id, content, may_be_retry).await {
-                if !std::mem::replace(&mut activation.is_inbox_blocked, true) {
-                    let entity = self.node.entity_id(self.ownership.type_index(), Arc::clone(&self.key));
-                    tracing::warn!(%entity, %error, "posts wait until their entity can be loaded");
-                }
-                return Some(());
-            }
-            (activation.last_post, activation.is_inbox_blocked) = (Some(id), false);
-        }
-        host.with_shard(&self.ownership, |shard| {
-            shard.running_mailbox(&self.key).map(|mailbox| mailbox.has_mail |= page.has_more)
-        })?
+    /// `None` if the shard has moved.
+    pub(super) fn with_mailbox(&self, function: impl FnOnce(&mut Mailbox)) -> Option<()> {
+        self.node.host.with_shard(&self.ownership, |shard| shard.running_mailbox(&self.key).map(function))?
     }
 
-    /// Fails if the post stays in the inbox.
-    async fn handle_post(
-        &self,
-        activation: &mut Activation,
-        id: MessageId,
-        content: Content,
-        may_be_retry: bool,
-    ) -> Result<(), EntityError> {
-        if let Content::Message { name, payload } = content {
-            let handler = self.definition.handler(&name);
-            let run = self.new_run(activation, Cause::Post { id, name, payload });
-            return match handler {
-                Ok(handler) => self.execute(activation, &run, handler.run, may_be_retry).await,
-                Err(error) => run.finish(Err(error), false).await,
-            };
-        }
-        {
-            let mut pending = activation.record.lock();
-            // An operator has retried a reminder. One that the entity has set since then takes precedence.
-            if let Content::Reminder { name, period_ms } = content
-                && pending.record.reminders.iter().all(|reminder| reminder.name != name)
-            {
-                pending.record.reminders.push(Reminder { name, due_ms: self.node.environment.now_ms(), period_ms });
-            }
-            pending.add_mail(MailChange::Consume(id), self.definition.name, &self.key);
-        }
-        self.node.host.committer.commit(&self.ownership, &self.key, &activation.record, Waiter::Nobody).await;
-        Ok(())
+    /// `None` if the shard has moved.
+    pub(super) async fn wait_for_commit(&self, activation: &mut Activation) -> Option<()> {
+        self.node.host.committer.commit_and_wait(&self.ownership, &self.key, &activation.record).await.then_some(())
     }
 
-    fn new_run(&self, activation: &Activation, cause: Cause) -> Arc<Run> {
+    pub(super) fn new_run(&self, activation: &Activation, cause: Cause) -> Arc<Run> {
         Arc::new(Run {
             node: Arc::clone(&self.node),
             ownership: Arc::clone(&self.ownership),
@@ -235,41 +195,68 @@ impl Runner {
             cause,
             has_committed: AtomicBool::new(false),
             is_loading: AtomicBool::new(false),
+            retry_reason: OnceLock::new(),
         })
     }
 
-    /// Runs a handler and [finishes](Run::finish) its run.
-    async fn execute(
+    /// Runs a handler and [finishes](Run::finish) its run, unless a host of another version must do that.
+    pub(super) async fn execute(
         &self,
         activation: &mut Activation,
         run: &Arc<Run>,
-        handler: HandlerFn,
+        handler: Result<HandlerFn, EntityError>,
         may_be_retry: bool,
-    ) -> Result<(), EntityError> {
+    ) -> Ending {
         if activation.record.lock().mail_bytes > MAIL_BYTES_MAX {
             Box::pin(run.wait_for_commit()).await;
         }
-        match may_be_retry {
-            true => Box::pin(self.execute_again(activation, run, handler)).await,
-            false => {
-                run.finish(self.node.host.runs.track(run, self.invoke(activation, run, handler)).await, false).await
+        if activation.instance.is_none() {
+            let state_version = activation.record.lock().record.state.as_ref().map_or(0, |(version, _)| *version);
+            if let Some(version) = handover::version_for_state(&self.node, &self.ownership, &self.key, state_version) {
+                return Box::pin(self.hand_over(run, version)).await;
             }
         }
+        let handled = match handler {
+            Ok(handler) if may_be_retry => return Box::pin(self.execute_again(activation, run, handler)).await,
+            Ok(handler) => self.node.host.runs.track(run, self.invoke(activation, run, handler)).await,
+            Err(error) => Err(error),
+        };
+        self.conclude(run, handled, may_be_retry).await
+    }
+
+    /// Finishes a run, unless its message could not be read and a later version may know it.
+    async fn conclude(&self, run: &Run, handled: Result<(Outcome, Change), EntityError>, must_store: bool) -> Ending {
+        if run.is_durable() && matches!(handled, Err(EntityError::UnknownMessage { .. } | EntityError::Message(_))) {
+            // The message of a new node may have overtaken the roster that names it.
+            Box::pin(run.wait_for_commit()).await;
+            let next_version = self.definition.version().saturating_add(1);
+            if let Some(version) = self.node.session.roster().lowest_version_from(self.definition.name, next_version) {
+                return Box::pin(self.hand_over(run, version)).await;
+            }
+        }
+        run.finish(handled, must_store).await
+    }
+
+    /// Leaves a run to a [host of another version](handover), and with it all later messages of the entity.
+    async fn hand_over(&self, run: &Run, version: u32) -> Ending {
+        handover::request(&self.node, &self.ownership, &self.key, version);
+        run.excuse_attempt(true).await;
+        // The entities for which the shard has come here get their turn first, however slow the leader is.
+        for _ in 0..ROUND_TRIPS_TO_START {
+            run.wait_for_commit().await;
+        }
+        handover::start(&self.node, &self.ownership).await;
+        Ending::HandedOver
     }
 
     /// Runs a handler whose earlier attempt may have [killed its process](crate::suspicions).
-    async fn execute_again(
-        &self,
-        activation: &mut Activation,
-        run: &Arc<Run>,
-        handler: HandlerFn,
-    ) -> Result<(), EntityError> {
+    async fn execute_again(&self, activation: &mut Activation, run: &Arc<Run>, handler: HandlerFn) -> Ending {
         let runs = &self.node.host.runs;
+        run.review_attempts().await;
         let turn = if run.is_last_attempt() { runs.wait_for_turn().await } else { None };
         if self.node.host.with_shard(&self.ownership, |shard| shard.is_draining) != Some(false) {
             // The task is about to be cancelled, which would count as a lost attempt.
-            drop(turn);
-            return std::future::pending().await;
+            return Ending::HandedOver;
         }
         let handle = async {
             run.mark_attempt().await?;
@@ -284,7 +271,7 @@ impl Runner {
                 never = excuse => never,
             }
         };
-        let finished = run.finish(runs.track(run, handle).await, true).await;
+        let finished = self.conclude(run, runs.track(run, handle).await, true).await;
         if turn.is_some() {
             run.wait_for_commit().await;
         }
@@ -312,6 +299,7 @@ impl Runner {
             entities: Entities { node: Arc::clone(&self.node) },
             run: Arc::clone(run),
             encoded: activation.encoded.clone(),
+            unknown_fields: activation.unknown_fields.clone(),
             reminders: run.reminders_in(&activation.record.lock()),
             posts: Vec::new(),
             post_bytes: 0,
@@ -333,8 +321,12 @@ impl Runner {
                     return Err(error);
                 }
             };
+            if let Some(reason) = run.retry_reason.get() {
+                return Err(EntityError::Invalid(format!("the handler has asked for a retry: {reason}")));
+            }
             let change =
                 invocation.take_change(run.persistence(), |persistence| (persistence.encode)(&mut instance))?;
+            activation.unknown_fields = invocation.unknown_fields;
             (activation.encoded, activation.instance) =
                 (invocation.encoded, (!invocation.is_deleted).then_some(instance));
             Ok((outcome, change))
@@ -347,40 +339,70 @@ impl Runner {
     /// Creates the instance from the record. A migrated state is committed with the next answer.
     fn restore(&self, activation: &mut Activation) -> Result<Instance, String> {
         let Some(persistence) = &self.definition.persistence else { return Ok((self.definition.create)()) };
-        let now_ms = self.node.environment.now_ms();
+        let now_ms = self.node.now_ms();
         if activation.record.lock().record.suspicions.is_loading_paused(persistence.version, now_ms) {
             return Err(format!(
                 "loading it has crashed a process, and is tried again within {LOAD_PAUSE_MINUTES} minutes"
             ));
         }
-        let stored = activation.record.lock().record.state.clone();
-        let mut instance = match &stored {
-            Some((version, bytes)) => (persistence.decode)(StoredState { version: *version, bytes })?,
-            None => (self.definition.create)(),
+        activation.unknown_fields = UnknownFields::default();
+        let Some((version, stored)) = activation.record.lock().record.state.clone() else {
+            let mut instance = (self.definition.create)();
+            activation.encoded = (persistence.encode)(&mut instance)?;
+            return Ok(instance);
         };
-        let is_migrated = stored.as_ref().is_some_and(|(version, _)| *version != persistence.version);
-        activation.encoded = match is_migrated {
-            true => {
-                let checked = persistence.check_change((persistence.encode)(&mut instance), &[]);
-                checked.map_err(|error| error.to_string())?.unwrap_or_default()
-            }
-            false => (persistence.encode)(&mut instance)?,
-        };
-        match stored {
-            Some(_) if is_migrated => {
-                let mut pending = activation.record.lock();
-                (pending.record.state, pending.is_dirty) =
-                    (Some((persistence.version, activation.encoded.clone())), true);
-            }
-            // One copy suffices.
-            Some((_, bytes)) if bytes == activation.encoded => activation.encoded = bytes,
-            _ => {}
+        let kept_fields = activation.record.lock().record.unknown_fields.clone();
+        let (mut instance, loaded) = self.decode(persistence, version, &stored, &kept_fields)?;
+        let encoded = (persistence.encode)(&mut instance);
+        if version != persistence.version {
+            let checked = persistence.check_change(encoded, &[]).map_err(|error| error.to_string())?;
+            activation.encoded = checked.unwrap_or_default();
+            let mut pending = activation.record.lock();
+            pending.record.state = Some((persistence.version, activation.encoded.clone()));
+            pending.record.unknown_fields = UnknownFields::default();
+            pending.is_dirty = true;
+            return Ok(instance);
         }
+        let encoded = encoded?;
+        activation.unknown_fields =
+            UnknownFields::find(&loaded, &encoded, |bytes| decodes(persistence, version, bytes));
+        if activation.unknown_fields.bytes() > UNKNOWN_BYTES_MAX {
+            return Err(format!("its unknown fields exceed {UNKNOWN_BYTES_MAX} bytes: raise VERSION to drop them"));
+        }
+        // One copy suffices.
+        activation.encoded = if encoded == stored { stored } else { encoded };
         Ok(instance)
     }
+
+    /// Decodes a state with the fields that its last writer has kept, and also returns the bytes of both together.
+    fn decode(
+        &self,
+        persistence: &Persistence,
+        version: u32,
+        stored: &Bytes,
+        kept_fields: &UnknownFields,
+    ) -> Result<(Instance, Bytes), String> {
+        let decode = |bytes: &[u8]| (persistence.decode)(StoredState { version, bytes });
+        let merged = kept_fields.merge_into(stored);
+        let error = match decode(&merged) {
+            Ok(instance) => return Ok((instance, merged)),
+            Err(error) if kept_fields.is_empty() => return Err(error),
+            Err(error) => error,
+        };
+        let merged = kept_fields.loadable(stored, |bytes| decodes(persistence, version, bytes)).merge_into(stored);
+        let instance = decode(&merged)?;
+        let entity = self.node.entity_id(self.ownership.type_index(), Arc::clone(&self.key));
+        tracing::warn!(%entity, ?error, "a field that another program has kept does not fit this one, and is left out");
+        Ok((instance, merged))
+    }
+}
+
+/// Tries bytes that no program has written, so even a panic only means that they do not fit.
+fn decodes(persistence: &Persistence, version: u32, bytes: &[u8]) -> bool {
+    catch_unwind(|| (persistence.decode)(StoredState { version, bytes }).is_ok()).unwrap_or(false)
 }
 
 fn describe_panic(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
-    text.unwrap_or("without a message").chars().take(PANIC_CHARS_MAX).collect()
+    shorten(text.unwrap_or("without a message"))
 }

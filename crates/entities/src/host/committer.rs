@@ -103,6 +103,14 @@ impl PendingRecord {
         self.is_dirty = true;
     }
 
+    /// Moves the periodic reminders that are more than a period away to the end of the next period.
+    pub(super) fn limit_reminders(&mut self, now_ms: u64) {
+        for reminder in self.record.reminders.iter_mut().filter(|reminder| reminder.is_too_distant(now_ms)) {
+            reminder.due_ms = now_ms.saturating_add(reminder.period_ms.map_or(0, u64::from));
+            self.is_dirty = true;
+        }
+    }
+
     /// Drops expired receipts, and returns whether the record must be written for that.
     pub(super) fn purge(&mut self, now_ms: u64) -> bool {
         self.record.receipts.expire(now_ms);

@@ -26,9 +26,9 @@ pub(super) struct Mailbox {
     calls: VecDeque<IncomingCall>,
     /// The size of `calls`.
     bytes: usize,
-    /// The leader's time, if reminders are due.
+    /// The cluster's time, if reminders are due.
     pub(super) wake_ms: Option<u64>,
-    /// True if the inbox may have posts.
+    /// True if the inbox may have posts. The entity clears it when it reads the inbox.
     pub(super) has_mail: bool,
     /// The kind of work that is looked for first.
     turn: usize,
@@ -40,7 +40,8 @@ pub(super) struct Mailbox {
 pub(super) struct IncomingCall {
     pub(super) call: Call,
     pub(super) is_resent: bool,
-    pub(super) handler: HandlerFn,
+    /// An error if this program does not know the message. A later version may.
+    pub(super) handler: Result<HandlerFn, Box<EntityError>>,
     pub(super) _permit: OwnedSemaphorePermit,
 }
 
@@ -118,13 +119,13 @@ impl Mailbox {
     pub(super) fn pop(&mut self, now: Instant) -> Option<Work> {
         self.drop_expired(now);
         self.current = None;
-        // The kinds take turns, since a slow periodic reminder is always due, and posts may never run out.
+        // The kinds take turns with one handler each: a slow periodic reminder is always due, and posts may never end.
         (0..3).find_map(|_| {
             self.turn = (self.turn + 1) % 3;
             match self.turn {
                 1 => self.pop_call(),
                 2 => self.wake_ms.take().map(|now_ms| Work::Reminders { now_ms }),
-                _ => std::mem::take(&mut self.has_mail).then_some(Work::Mail),
+                _ => self.has_mail.then_some(Work::Mail),
             }
         })
     }

@@ -8,12 +8,16 @@
 //!
 //! - `activation`: runs an entity. `committer`: its loads and commits. `passivation`: removes idle entities.
 //! - `run`: one run of a handler. `runs`: all that have not ended.
+//! - `posts`: handles an entity's posts. `inbox`: its position among them. `handover`: moves shards in a rollout.
 //! - `mailbox`: an entity's queue. `serve`: the connections of other nodes' routers.
 
 mod activation;
 mod committer;
+pub(crate) mod handover;
+mod inbox;
 mod mailbox;
 pub(crate) mod passivation;
+mod posts;
 pub(crate) mod run;
 pub(crate) mod runs;
 pub(crate) mod serve;
@@ -43,7 +47,7 @@ use crate::ids::{EntityId, Epoch, MessageId, SHARDS, shard_of};
 use crate::node::{EntityNode, EntityStats};
 use crate::registry::EntityType;
 use crate::router::CALL_OVERHEAD_BYTES;
-use crate::wire::{Fence, Request, RequestId, ShardRoute, ToCoordinator};
+use crate::wire::{Fence, Handover, Loan, Request, RequestId, ShardRoute, ToCoordinator};
 
 /// The bound of all mailboxes together.
 const QUEUED_BYTES_MAX: usize = 1024 * 1024 * 1024;
@@ -69,6 +73,8 @@ struct Shard {
     /// Each running entity and each uncommitted operation has a clone.
     ownership: Arc<Ownership>,
     is_draining: bool,
+    /// Set once an entity needs a host of another version.
+    handover: Option<Handover>,
     entities: LruCache<Arc<str>, Slot>,
     /// The total of [`Slot::bytes`].
     bytes: usize,
@@ -79,6 +85,8 @@ struct Ownership {
     fence: Fence,
     type_name: &'static str,
     since: Instant,
+    /// Set if an earlier version hosts the type.
+    loan: Option<Loan>,
     is_over: AtomicBool,
 }
 
@@ -168,6 +176,10 @@ impl Ownership {
 }
 
 impl Shard {
+    fn new(ownership: Arc<Ownership>, is_draining: bool) -> Shard {
+        Shard { ownership, is_draining, handover: None, entities: LruCache::unbounded(), bytes: 0 }
+    }
+
     /// The mailbox of an entity. Starts its task unless it is running.
     fn mailbox(&mut self, node: &Arc<EntityNode>, key: &str, now: Instant) -> &mut Mailbox {
         let key = match self.entities.get_key_value(key) {
@@ -232,13 +244,17 @@ pub(crate) fn deliver(
     let Some(shard) = shard.as_mut().filter(|shard| shard.ownership.fence.epoch == epoch && !shard.is_draining) else {
         return Ok(());
     };
-    let handler = node.types[type_index].handler(message)?;
+    let (name, handler) = match node.types[type_index].handler(message) {
+        Ok(handler) => (handler.message, Ok(handler.run)),
+        Err(error) if node.types[type_index].is_durable() => ("unknown", Err(Box::new(error))),
+        Err(error) => return Err(error),
+    };
     let bytes = (CALL_OVERHEAD_BYTES + payload.len()) as u32;
     let permit = Arc::clone(&node.host.capacity).try_acquire_many_owned(bytes).map_err(|_| EntityError::Full)?;
     let deadline = now + Duration::from_millis(timeout_ms.into()).min(DEADLINE_MAX);
     let payload = Bytes::copy_from_slice(payload);
-    let call = Call { id, first_unanswered, deadline, name: handler.message, payload, reply_to };
-    shard.mailbox(node, key, now).push(IncomingCall { call, is_resent, handler: handler.run, _permit: permit }, now)
+    let call = Call { id, first_unanswered, deadline, name, payload, reply_to };
+    shard.mailbox(node, key, now).push(IncomingCall { call, is_resent, handler, _permit: permit }, now)
 }
 
 /// Lets an entity read its inbox.
@@ -279,7 +295,13 @@ fn with_shard_of<T>(node: &EntityNode, entity: &EntityId, function: impl FnOnce(
 }
 
 /// Applies the coordinator's route of a shard. `None` if this node does not own it.
-pub(crate) fn assign(node: &Arc<EntityNode>, type_index: usize, index: u8, route: Option<ShardRoute>) {
+pub(crate) fn assign(
+    node: &Arc<EntityNode>,
+    type_index: usize,
+    index: u8,
+    route: Option<ShardRoute>,
+    loan: Option<Loan>,
+) {
     let mut shard = node.host.shard(type_index, index).lock();
     if let Some(former) = shard.take_if(|shard| Some(shard.ownership.fence.epoch) != route.map(|route| route.epoch)) {
         release(node, former);
@@ -293,9 +315,10 @@ pub(crate) fn assign(node: &Arc<EntityNode>, type_index: usize, index: u8, route
                 fence,
                 type_name: node.types[type_index].name,
                 since: Instant::now(),
+                loan,
                 is_over: AtomicBool::new(false),
             });
-            *shard = Some(Shard { ownership, is_draining: false, entities: LruCache::unbounded(), bytes: 0 });
+            *shard = Some(Shard::new(ownership, false));
         }
         Some(shard) if route.is_draining && !shard.is_draining => {
             shard.is_draining = true;
@@ -307,17 +330,28 @@ pub(crate) fn assign(node: &Arc<EntityNode>, type_index: usize, index: u8, route
 
 /// Releases a shard once its running handlers have finished and their changes are committed.
 async fn drain(node: Arc<EntityNode>, ownership: Arc<Ownership>) {
-    let deadline = Instant::now() + DRAIN_TIMEOUT;
+    wait_for_handlers(&ownership, DRAIN_TIMEOUT).await;
+    finish_drain(&node, &ownership, ToCoordinator::Released(ownership.fence)).await;
+}
+
+async fn wait_for_handlers(ownership: &Arc<Ownership>, time_limit: Duration) {
+    let deadline = Instant::now() + time_limit;
     // The shard and this task have a reference each.
-    while Arc::strong_count(&ownership) > 2 && Instant::now() < deadline {
+    while Arc::strong_count(ownership) > 2 && Instant::now() < deadline {
         sleep(DRAIN_POLL_INTERVAL).await;
     }
-    let cancelled = node.host.runs.of_shard(&ownership);
+}
+
+/// Cancels the remaining handlers of a shard, releases it, and tells the coordinator.
+async fn finish_drain(node: &EntityNode, ownership: &Arc<Ownership>, notice: ToCoordinator) {
+    let cancelled = node.host.runs.of_shard(ownership);
     let _ = timeout(DRAIN_TIMEOUT, join_all(cancelled.iter().map(|run| run.excuse_attempt(true)))).await;
     let mut shard = node.host.shard(ownership.type_index(), ownership.fence.shard).lock();
-    if let Some(drained) = shard.take_if(|shard| Arc::ptr_eq(&shard.ownership, &ownership)) {
-        release(&node, drained);
-        node.session.send(&ToCoordinator::Released(ownership.fence));
+    if let Some(drained) = shard.take_if(|shard| Arc::ptr_eq(&shard.ownership, ownership)) {
+        // Routes that are on their way may still name this epoch. Serving it again would skip the dropped calls.
+        *shard = Some(Shard::new(Arc::clone(ownership), true));
+        release(node, drained);
+        node.session.send(&notice);
     }
 }
 

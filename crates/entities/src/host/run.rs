@@ -3,15 +3,18 @@
 //! A run is shared, since others than its own task act on it: the handler's context commits in the middle, and the node
 //! ends it when its process is about to die.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::committer::{Answer, PendingRecord, Waiter};
 use super::{Ownership, ReplyTo};
+use crate::clock::millis;
+use crate::codec;
 use crate::error::EntityError;
 use crate::ids::{EntityId, Epoch, MessageId};
 use crate::mail::{Content, MailChange, POST_BYTES_MAX, StoredDeadLetter};
@@ -19,10 +22,17 @@ use crate::node::EntityNode;
 use crate::receipts::Outcome;
 use crate::record::Reminder;
 use crate::registry::Persistence;
+use crate::retries::Retry;
 use crate::suspicions::{LOAD_PAUSE_MINUTES, Suspect};
+use crate::unknown_fields::UnknownFields;
 
-/// The time until a failed reminder is repeated.
+/// The time until a failed reminder is repeated, unless its period is shorter.
 const REMINDER_RETRY_MS: u64 = 10_000;
+/// The longest wait for the network to find out whether the process of an earlier attempt has ended.
+const FATE_TIMEOUT: Duration = Duration::from_secs(10);
+const FATE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The longest text of the program that is logged, stored or sent with an error, in characters.
+const REASON_CHARS_MAX: usize = 1_000;
 
 /// A message or reminder that an entity is handling.
 pub(crate) struct Run {
@@ -35,13 +45,36 @@ pub(crate) struct Run {
     pub(super) has_committed: AtomicBool,
     /// True while the state is being decoded, migrated or created.
     pub(super) is_loading: AtomicBool,
+    /// Set once the handler of a post has asked for a retry.
+    pub(super) retry_reason: OnceLock<String>,
 }
 
 /// What a run handles.
 pub(super) enum Cause {
     Call(Call),
-    Post { id: MessageId, name: String, payload: Bytes },
-    Reminder { reminder: Reminder, now_ms: u64 },
+    Post {
+        id: MessageId,
+        name: String,
+        payload: Bytes,
+        /// The start of the time for its retries, if that is before this attempt.
+        failing_since_ms: Option<u64>,
+    },
+    Reminder {
+        reminder: Reminder,
+        now_ms: u64,
+    },
+}
+
+/// What has become of the cause of a run.
+pub(super) enum Ending {
+    Handled,
+    Failed,
+    /// The post stays in the inbox until its next attempt.
+    Retried(Retry),
+    /// The post stays in the inbox, since another program may load its entity.
+    Blocked(EntityError),
+    /// The shard's next owner gets it.
+    HandedOver,
 }
 
 /// A message whose sender waits for the outcome.
@@ -58,6 +91,8 @@ pub(super) struct Call {
 pub(crate) struct Change {
     /// The new value of [`Record::state`](crate::record::Record::state), if it has changed.
     pub(crate) state: Option<Option<(u32, Bytes)>>,
+    /// Those of the new state.
+    pub(crate) unknown_fields: UnknownFields,
     pub(crate) reminders: Vec<Reminder>,
     pub(crate) posts: Vec<MailChange>,
 }
@@ -113,9 +148,28 @@ impl Run {
         self.persistence().is_some()
     }
 
+    /// Returns false unless the run handles a post.
+    pub(crate) fn request_retry(&self, reason: &str) -> bool {
+        let is_post = matches!(self.cause, Cause::Post { .. });
+        if is_post {
+            self.retry_reason.get_or_init(|| shorten(reason));
+        }
+        is_post
+    }
+
+    /// Finds out which earlier attempts have ended their processes.
+    pub(super) async fn review_attempts(&self) {
+        let suspect = self.cause.suspect();
+        let review = || self.record.lock().record.suspicions.review(&suspect, |process| self.node.fate_of(process));
+        let deadline = Instant::now() + FATE_TIMEOUT;
+        while !review() && Instant::now() < deadline {
+            sleep(FATE_POLL_INTERVAL).await;
+        }
+    }
+
     /// Returns whether the message is set aside if this attempt is lost too.
     pub(super) fn is_last_attempt(&self) -> bool {
-        self.record.lock().record.suspicions.is_last_attempt(&self.cause.suspect(), self.node.router.sender)
+        self.record.lock().record.suspicions.is_last_attempt(&self.cause.suspect())
     }
 
     /// The error of a run whose thread has crashed. A crash while loading is not the fault of the message.
@@ -123,7 +177,7 @@ impl Run {
         let Some(persistence) = self.persistence().filter(|_| self.is_loading.load(Ordering::Relaxed)) else {
             return EntityError::Crashed(reason.to_owned());
         };
-        self.record.lock().record.suspicions.pause_loading(persistence.version, self.node.environment.now_ms());
+        self.record.lock().record.suspicions.pause_loading(persistence.version, self.node.now_ms());
         let error = EntityError::Load(format!("{}: loading it has crashed a process: {reason}", self.entity()));
         tracing::error!(%error, "an entity is not loaded for {LOAD_PAUSE_MINUTES} minutes");
         error
@@ -135,9 +189,9 @@ impl Run {
             return Ok(());
         }
         {
-            let (mut pending, now_ms) = (self.record.lock(), self.node.environment.now_ms());
-            if !pending.record.suspicions.mark(self.cause.suspect(), self.node.router.sender, now_ms) {
-                return Err(EntityError::Crashed("its node or the leader was lost in each attempt".to_owned()));
+            let (mut pending, now_ms) = (self.record.lock(), self.node.now_ms());
+            if !pending.record.suspicions.mark(self.cause.suspect(), self.node.process(), now_ms) {
+                return Err(EntityError::Crashed("its process was lost in each attempt".to_owned()));
             }
             pending.is_dirty = true;
         }
@@ -193,37 +247,83 @@ impl Run {
         reminders
     }
 
-    /// Records the end of the handler, and queues the commit and the answer. Fails for a post that stays in the inbox,
-    /// since another program may load its entity.
-    pub(super) async fn finish(
-        &self,
-        handled: Result<(Outcome, Change), EntityError>,
-        must_store: bool,
-    ) -> Result<(), EntityError> {
-        self.node.host.runs.count(self.ownership.type_index(), handled.is_err());
-        let stays = matches!(self.cause, Cause::Post { .. }) && matches!(handled, Err(EntityError::Load(_)));
+    /// Records the end of the handler, and queues the commit and the answer.
+    pub(super) async fn finish(&self, handled: Result<(Outcome, Change), EntityError>, must_store: bool) -> Ending {
+        let has_failed = match &handled {
+            Ok((outcome, _)) => self.log_refusal(outcome),
+            Err(_) => true,
+        };
+        self.node.host.runs.count(self.ownership.type_index(), has_failed);
         // The change and its receipt must be committed together.
-        let outcome = {
+        let (ending, outcome) = {
             let mut pending = self.record.lock();
             let was_marked =
                 !pending.record.suspicions.is_empty() && pending.record.suspicions.remove(&self.cause.suspect());
             pending.is_dirty |= must_store || was_marked || self.has_committed.load(Ordering::Relaxed);
-            let outcome = match handled {
+            let (ending, outcome) = match handled {
                 Ok((outcome, change)) => {
                     self.apply(change, &mut pending);
-                    outcome
+                    (Ending::Handled, outcome)
                 }
-                Err(error) if stays => Err(Box::new(error)),
-                Err(error) => Err(Box::new(self.fail(error, &mut pending))),
+                Err(error) => match self.keep_post(&error, &mut pending) {
+                    Some(ending) => (ending, Err(Box::new(error))),
+                    None => (Ending::Failed, Err(Box::new(self.fail(error, &mut pending)))),
+                },
             };
-            if !stays {
+            if matches!(ending, Ending::Handled | Ending::Failed) {
                 self.note_handled(&mut pending, &outcome);
             }
-            outcome
+            if !pending.record.reminders.is_empty() {
+                pending.limit_reminders(self.node.now_ms());
+            }
+            (ending, outcome)
         };
-        let blocked = outcome.as_ref().err().filter(|_| stays).map(|error| EntityError::clone(error));
         self.answer(outcome).await;
-        blocked.map_or(Ok(()), Err)
+        ending
+    }
+
+    /// Logs the answer to a post if it is an `Err`, which nobody else sees. Returns whether it is.
+    fn log_refusal(&self, outcome: &Outcome) -> bool {
+        let (Cause::Post { id, name, .. }, Ok(answer)) = (&self.cause, outcome) else { return false };
+        let Some(error) = codec::describe_err(answer) else { return false };
+        tracing::warn!(
+            entity = %self.entity(),
+            message_type = ?name,
+            %id,
+            error = ?shorten(&error),
+            "the handler of a post has returned an error, which is final; `Context::retry_post` asks for a retry"
+        );
+        true
+    }
+
+    /// Keeps a failed post in the inbox, if it gets another attempt.
+    fn keep_post(&self, error: &EntityError, pending: &mut PendingRecord) -> Option<Ending> {
+        let Cause::Post { id, name, failing_since_ms, .. } = &self.cause else { return None };
+        let may_pass = match error {
+            EntityError::Load(_) => return Some(Ending::Blocked(error.clone())),
+            EntityError::Crashed(_) => false,
+            EntityError::Panicked(_) | EntityError::TimedOut { .. } => true,
+            // The host of a later version may be restarting.
+            EntityError::UnknownMessage { .. } | EntityError::Message(_) => {
+                self.node.session.roster().rollouts.contains_key(self.ownership.type_name)
+            }
+            _ => self.retry_reason.get().is_some(),
+        };
+        if !may_pass || self.has_committed.load(Ordering::Relaxed) {
+            return None;
+        }
+        let now_ms = self.node.now_ms();
+        let timeout_ms = millis(self.persistence()?.post_retry_timeout);
+        let is_first_failure = pending.record.retries.find(*id).is_none();
+        if !pending.record.retries.schedule(*id, failing_since_ms.unwrap_or(now_ms), timeout_ms, now_ms) {
+            return None;
+        }
+        if is_first_failure {
+            let error = error.to_string();
+            tracing::warn!(entity = %self.entity(), message_type = ?name, ?error, "a post has failed, and is retried");
+        }
+        pending.is_dirty = true;
+        pending.record.retries.find(*id).map(Ending::Retried)
     }
 
     /// Queues the commit of the record, and behind it the answer of a call.
@@ -248,6 +348,7 @@ impl Run {
         pending.record.reminders = change.reminders;
         if let Some(state) = change.state {
             pending.record.state = state;
+            pending.record.unknown_fields = change.unknown_fields;
         }
         change.posts.into_iter().for_each(|post| pending.add_mail(post, self.ownership.type_name, &self.key));
     }
@@ -256,12 +357,13 @@ impl Run {
     fn note_handled(&self, pending: &mut PendingRecord, outcome: &Outcome) {
         match &self.cause {
             Cause::Call(call) => {
-                let now_ms = self.node.environment.now_ms();
+                let now_ms = self.node.now_ms();
                 let deadline_ms = now_ms + call.deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
                 pending.record.receipts.expire(now_ms);
                 pending.record.receipts.insert(call.id, call.first_unanswered, deadline_ms, outcome.clone());
             }
             Cause::Post { id, .. } if !self.has_committed.load(Ordering::Relaxed) => {
+                pending.record.retries.remove(*id);
                 pending.add_mail(MailChange::Consume(*id), self.ownership.type_name, &self.key);
             }
             Cause::Post { .. } | Cause::Reminder { .. } => {}
@@ -279,7 +381,8 @@ impl Run {
             Cause::Reminder { reminder, now_ms } => {
                 tracing::warn!(%entity, reminder = ?name, %error, "a reminder has failed");
                 let failed = pending.record.reminders.iter_mut().find(|other| *other == reminder && !has_committed);
-                failed.into_iter().for_each(|failed| failed.due_ms = now_ms + REMINDER_RETRY_MS);
+                let delay_ms = reminder.period_ms.map_or(u64::MAX, u64::from).min(REMINDER_RETRY_MS);
+                failed.into_iter().for_each(|failed| failed.due_ms = now_ms.saturating_add(delay_ms));
                 pending.is_dirty = true;
                 return error;
             }
@@ -289,7 +392,7 @@ impl Run {
         tracing::error!(%entity, message_type = ?name, %error, "a message is set aside as a dead letter");
         pending.is_dirty = true;
         if self.is_durable() && self.node.session.is_upgraded() {
-            let (content, at_ms) = (self.dead_content(has_committed), self.node.environment.now_ms());
+            let (content, at_ms) = (self.dead_content(has_committed), self.node.now_ms());
             let letter = StoredDeadLetter { entity, content, reason: error.to_string(), at_ms };
             pending.add_mail(MailChange::SetAside(letter), self.ownership.type_name, &self.key);
         }
@@ -315,4 +418,8 @@ impl Run {
     fn readable(&self, error: EntityError) -> EntityError {
         if self.node.session.is_upgraded() { error } else { error.into_v11() }
     }
+}
+
+pub(super) fn shorten(reason: &str) -> String {
+    reason.chars().take(REASON_CHARS_MAX).collect()
 }

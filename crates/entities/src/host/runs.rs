@@ -121,8 +121,7 @@ impl Runs {
     /// Fails a run whose thread will never continue, and waits until that is committed.
     pub(crate) async fn end_crashed(&self, number: u64, reason: &str) {
         let Some(Running { run, .. }) = self.running.lock().remove(&number) else { return };
-        // It fails only with an error of loading.
-        let _ = run.finish(Err(run.crash_error(reason)), true).await;
+        run.finish(Err(run.crash_error(reason)), true).await;
         match run.is_durable() {
             true => drop(run.node.host.committer.commit_and_wait(&run.ownership, &run.key, &run.record).await),
             false => sleep(SEND_DELAY).await,

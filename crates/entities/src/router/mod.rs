@@ -24,7 +24,8 @@ use crate::ids::{Epoch, KEY_BYTES_MAX, MessageId, SHARDS, check_length, shard_of
 use crate::node::EntityNode;
 use crate::outbox::Outbox;
 use crate::receipts::Outcome;
-use crate::suspicions::MARKED_ATTEMPTS_MAX;
+use crate::roster::Process;
+use crate::suspicions::{Fate, MARKED_ATTEMPTS_MAX};
 use crate::wire::{Request, RequestId, ToHost};
 
 /// The interval at which deadlines and connections are checked.
@@ -86,8 +87,10 @@ struct Call {
     epoch: Epoch,
     /// True if the owner of that epoch has given the shard up in good order.
     is_drained: bool,
-    /// The number of owners that were lost with it.
-    lost_owners: u8,
+    /// The process of that owner, if it is known.
+    owner: Option<Process>,
+    /// The owners of a volatile entity that were lost with the call, and were not seen running since.
+    lost_owners: Vec<Option<Process>>,
     completion: Completion,
     _permits: [OwnedSemaphorePermit; 2],
 }
@@ -140,6 +143,17 @@ impl Router {
 }
 
 impl Call {
+    /// Fails if too many processes have ended with the call.
+    fn count_lost_owner(&mut self, node: &EntityNode) -> Result<(), EntityError> {
+        let may_have_ended = |process| matches!(node.fate_of(process), Fate::Ended | Fate::Undecided);
+        self.lost_owners.push(self.owner);
+        self.lost_owners.retain(|owner| owner.is_none_or(may_have_ended));
+        if self.lost_owners.len() > MARKED_ATTEMPTS_MAX.into() {
+            return Err(EntityError::Crashed(format!("its process was lost in {} attempts", self.lost_owners.len())));
+        }
+        Ok(())
+    }
+
     fn complete(self, outcome: Outcome) {
         match (self.completion, outcome) {
             // An error means that the caller has stopped waiting.
@@ -213,13 +227,14 @@ pub(crate) async fn submit(
         attempts: 0,
         epoch: Epoch::default(),
         is_drained: false,
-        lost_owners: 0,
+        owner: None,
+        lost_owners: Vec::new(),
         completion,
         _permits: permits,
     };
-    if let Some((_, epoch)) = *route {
+    if let Some(route) = *route {
         let first_unanswered = calls.front().map_or(sequence, |first| first.sequence);
-        transmit(node, link.as_deref(), epoch, &mut call, first_unanswered, now)?;
+        transmit(node, link.as_deref(), route, &mut call, first_unanswered, now)?;
     }
     calls.push_back(call);
     Ok(sequence)
@@ -244,16 +259,18 @@ async fn acquire(
 fn transmit(
     node: &Arc<EntityNode>,
     link: Option<&Outbox>,
-    epoch: Epoch,
+    (owner, epoch): (NodeId, Epoch),
     call: &mut Call,
     first_unanswered: u64,
     now: Instant,
 ) -> Result<(), EntityError> {
     let is_resent = call.attempts > 0 && (call.epoch == epoch || !call.is_drained);
-    call.lost_owners = call.lost_owners.saturating_add(u8::from(is_resent && call.epoch != epoch));
     // The record of a durable entity counts the attempts itself.
-    if call.lost_owners > MARKED_ATTEMPTS_MAX && !node.types[call.content.type_index].is_durable() {
-        return Err(EntityError::Crashed(format!("its node or the leader was lost in {} attempts", call.lost_owners)));
+    if !node.types[call.content.type_index].is_durable() {
+        if is_resent && call.epoch != epoch {
+            call.count_lost_owner(node)?;
+        }
+        call.owner = node.session.roster().process_of(owner);
     }
     (call.attempts, call.epoch, call.is_drained) = (call.attempts + 1, epoch, false);
     let NewCall { type_index, key, message, payload, .. } = &call.content;
@@ -286,12 +303,12 @@ fn renew_link(node: &Arc<EntityNode>, shard: &mut RouterShard) {
 }
 
 fn resend(node: &Arc<EntityNode>, shard: &mut RouterShard) {
-    let Some((_, epoch)) = shard.route else { return };
+    let Some(route) = shard.route else { return };
     let now = Instant::now();
     for queue in shard.queues.values_mut() {
         let first_unanswered = queue.calls.front().map_or(0, |first| first.sequence);
         for mut call in std::mem::take(&mut queue.calls) {
-            match transmit(node, shard.link.as_deref(), epoch, &mut call, first_unanswered, now) {
+            match transmit(node, shard.link.as_deref(), route, &mut call, first_unanswered, now) {
                 Ok(()) => queue.calls.push_back(call),
                 Err(error) => call.reject(error),
             }

@@ -55,7 +55,8 @@ impl RedbStorage {
         RedbStorage { path, state: Mutex::new(FileState::Unopened), freed_bytes, has_staged }
     }
 
-    pub(crate) fn in_memory() -> RedbStorage {
+    /// A table without a file, for tests.
+    pub fn in_memory() -> RedbStorage {
         let database = Database::builder().create_with_backend(InMemoryBackend::new()).expect("memory does not fail");
         let state = Mutex::new(FileState::Open(Arc::new(RwLock::new(database))));
         RedbStorage { state, ..RedbStorage::new(PathBuf::new()) }

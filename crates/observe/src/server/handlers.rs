@@ -80,7 +80,7 @@ pub(super) async fn metrics_text(State(server): State<Arc<ServerState>>) -> Resp
             text += &actors::metrics_text(rows);
         }
         if let Ok(Ok(Some(entity_overview))) = entity_overview {
-            text += &entities::metrics_text(&entity_overview, &source.status());
+            text += &starling_actors::metrics::entity_metrics(&entity_overview, &source.status());
         }
     }
     ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()

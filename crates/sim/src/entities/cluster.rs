@@ -124,6 +124,7 @@ impl EntityCluster {
         let site_service = Arc::new(Mutex::default());
         config.resources.insert(MineSite { process: Arc::clone(&process), service: Arc::clone(&site_service) });
         config.resources.insert(Arc::clone(history));
+        config.resources.insert(self.connections.clock);
         let service = EntityService::start(Box::new(environment), config);
         *site_service.lock() = Some(service.clone());
         self.connections.listen(node.id, service.clone(), quorum.clone());

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::future::{poll_fn, ready};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use starling_quorum::Quorum;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use super::clocks::TrueClock;
 use crate::election::net::SimNetwork;
 use crate::rng::Rng;
 
@@ -33,6 +35,8 @@ pub(super) struct Process {
     paused: Arc<Mutex<Option<Vec<Waker>>>>,
     /// `None` once the process is killed.
     tasks: Mutex<Option<JoinSet<()>>>,
+    /// The error of its wall clock, besides the skew of its node.
+    pub(super) clock_jump_ms: AtomicI64,
 }
 
 impl Process {
@@ -75,7 +79,7 @@ impl Process {
 #[derive(Clone)]
 pub(super) struct Connections {
     net: SimNetwork,
-    started: Instant,
+    pub(super) clock: TrueClock,
     state: Arc<Mutex<ConnectionsState>>,
 }
 
@@ -98,7 +102,7 @@ impl Connections {
             listeners: BTreeMap::new(),
             pipes: BTreeMap::new(),
         };
-        Connections { net, started: Instant::now(), state: Arc::new(Mutex::new(state)) }
+        Connections { net, clock: TrueClock(Instant::now()), state: Arc::new(Mutex::new(state)) }
     }
 
     pub(super) fn founded(&self) -> Term {
@@ -206,7 +210,8 @@ impl Environment for SimEnvironment {
     }
 
     fn now_ms(&self) -> u64 {
-        self.connections.started.elapsed().as_millis() as u64 + self.skew_ms
+        let skewed_ms = self.connections.clock.now().as_millis() as u64 + self.skew_ms;
+        skewed_ms.saturating_add_signed(self.process.clock_jump_ms.load(Ordering::Relaxed))
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {

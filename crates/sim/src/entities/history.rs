@@ -1,6 +1,7 @@
 //! What callers were told, and the checks of that against the final states.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use starling_core::ids::NodeId;
 use starling_entities::{EntityError, Epoch};
@@ -18,8 +19,10 @@ pub(super) struct History {
     pub(super) report: EntityReport,
     /// The first violation that an answer has shown.
     pub(super) violation: Option<String>,
-    /// A node with the old program that the cluster must wait for, even while it is absent.
+    /// A node with the old program that the cluster must wait for, even while it is briefly absent.
     pub(super) old_host: Option<NodeId>,
+    /// The time for which it was down or cut off.
+    pub(super) old_host_absence: Duration,
     pub(super) backup: Option<Backup>,
     /// True if a dead letter was delivered again, and so out of order.
     pub(super) has_retried: bool,

@@ -3,10 +3,12 @@
 //! elections, a replay may differ a little.
 //!
 //! - `cluster`: the nodes; `environment`: their connections and executors; `storage`: their tables.
+//! - `clocks`: jumps of wall clocks, and the checks of reminders against the true time.
 //! - `workload`: the entities and their callers; `history`: what the callers were told, and its checks; `run`: faults.
 //! - `sickness`: stalled disks, flipped bits and cloned machines.
 //! - `operations`: what operators do; `probes`: the entities that only those need.
 
+mod clocks;
 mod cluster;
 mod environment;
 mod history;
@@ -47,7 +49,7 @@ mod tests {
         let report = run_on_paused_clock(run(0, Scenario::Each, true, None)).unwrap();
         let faults = ["crash", "crash-all", "torn-write", "leave", "pause", "partition", "reset", "table-transfer"];
         let operations = ["replace", "wipe", "recover", "restore", "rollback", "deleted", "explosion", "dead-letter"];
-        let calls = ["append", "flush", "read", "reminder", "visit", "post", "effect", "touch"];
+        let calls = ["append", "flush", "read", "reminder", "visit", "post", "effect", "touch", "alarm"];
         for name in faults.into_iter().chain(operations).chain(calls) {
             assert!(report.contains_key(name), "{name} was not exercised: {report:?}");
         }

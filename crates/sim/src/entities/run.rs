@@ -22,6 +22,9 @@ const MINE_DELAY: Duration = Duration::from_secs(6);
 /// The numbers below 100 select a fault, and the others an operation.
 const CHOICES: u64 = 150;
 const CALLERS_PER_NODE: usize = 3;
+const STEP: Duration = Duration::from_millis(20);
+/// The absence for which the cluster is sure to await a host, with a margin for its return.
+const AWAITED_ABSENCE: Duration = Duration::from_secs(2);
 
 pub(super) struct EntityRun {
     pub(super) rng: Rng,
@@ -100,6 +103,7 @@ impl EntityRun {
         let read = |key: usize| entities.entity::<Journal>(key.to_string()).send(Read);
         let journals = try_join_all((0..KEYS).map(read)).await.map_err(|error| format!("without faults: {error}"))?;
         self.history.lock().check_final(&journals);
+        self.check_alarms(&entities).await?;
         self.advance(Duration::ZERO).await
     }
 
@@ -116,7 +120,7 @@ impl EntityRun {
 
     #[cfg(test)]
     async fn each_fault(&mut self) -> Result<(), String> {
-        for choice in [125, 125, 140, 100, 110, 115, 130, 0, 12, 17, 24, 31, 41, 56, 145, 143] {
+        for choice in [125, 125, 78, 140, 100, 110, 115, 130, 0, 12, 17, 24, 31, 41, 56, 145, 143] {
             let voter = (0..self.cluster.nodes.len()).find(|number| self.view_of(*number).is_some());
             self.fault(voter.ok_or("no voter runs")?, choice).await?;
             for seconds in [2, 3] {
@@ -240,6 +244,7 @@ impl EntityRun {
             (69..72, Some(_)) if node.may_vote => self.slow_disks(number),
             (72..76, Some(_)) if node.may_vote => self.flip_bits(number),
             (76..78, Some(_)) if node.may_vote => self.clone_machine(number).await?,
+            (78..84, _) => self.jump_clock(number),
             (100.., _) => self.operate(number, (choice - 100) * 2).await?.unwrap_or("nothing"),
             _ => {
                 self.heal().await?;
@@ -253,6 +258,18 @@ impl EntityRun {
         Ok(())
     }
 
+    /// Lets the new version be hosted once the old host has been absent for long.
+    fn watch_old_host(&self) {
+        let (history, nodes) = (&mut *self.history.lock(), &self.cluster.nodes);
+        let Some(host) = nodes.iter().find(|node| Some(node.id) == history.old_host) else { return };
+        if host.running.is_none() || nodes.iter().any(|other| self.cluster.net.is_cut(host.id, other.id)) {
+            history.old_host_absence += STEP;
+        }
+        if history.old_host_absence > AWAITED_ABSENCE {
+            history.old_host = None;
+        }
+    }
+
     /// Advances time, and kills the nodes that have died in a write or of a mine.
     pub(super) async fn advance(&mut self, time: Duration) -> Result<(), String> {
         let end = Instant::now() + time;
@@ -263,7 +280,8 @@ impl EntityRun {
             if Instant::now() >= end {
                 return Ok(());
             }
-            sleep(Duration::from_millis(20)).await;
+            sleep(STEP).await;
+            self.watch_old_host();
             for number in 0..self.cluster.nodes.len() {
                 let node = &self.cluster.nodes[number];
                 if node.disk.has_crashed() || node.running.as_ref().is_some_and(|running| running.process.is_killed()) {

@@ -1,0 +1,33 @@
+//! Writes the Prometheus text format, for the dashboard and for a service that serves the metrics of its entities itself.
+
+mod entities;
+
+use std::fmt::Write;
+
+pub use self::entities::{entity_metrics, name_of};
+
+/// The output buffer. Writing to a string cannot fail.
+#[derive(Default)]
+pub struct MetricsWriter(String);
+
+impl MetricsWriter {
+    pub fn into_text(self) -> String {
+        self.0
+    }
+
+    pub fn family(&mut self, name: &str, kind: &str, help: &str) {
+        let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
+    }
+
+    pub fn value(&mut self, name: &str, labels: &[(&str, &str)], value: impl std::fmt::Display) {
+        let labels: Vec<String> =
+            labels.iter().map(|(key, text)| format!("{key}=\"{}\"", escape_label(text))).collect();
+        let labels = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
+        let _ = writeln!(self.0, "{name}{labels} {value}");
+    }
+}
+
+/// Escapes a label's value.
+fn escape_label(text: &str) -> String {
+    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+}
