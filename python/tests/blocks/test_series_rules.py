@@ -66,8 +66,7 @@ def test_histograms_have_numpys_bins():
         check_exact(np.digitize, block, bins=edges[:: pick(rng, [1, 1, 1, -1])], right=rng.random() < 0.5)
         weights = pick(rng, [None, whole_weights(rng, block.shape)])
         bins = pick(rng, [(edges, None), (len(edges) - 1, (-3, 3.0))])
-        arguments = [bins] if routines._block_hist.__code__.co_argcount == 3 else bins
-        return check_exact(routines._block_hist, block, *arguments, weights)
+        return check_exact(routines._block_hist, block, bins, weights)
 
     check_cases(case, "histogram", "digitize")
 

@@ -22,15 +22,13 @@ _BIN_ULPS_MIN: Final = 16
 """NumPy estimates an even bin, and corrects it by at most one. That may miss a narrower bin."""
 
 
-def histogram(original: Original, block: object, *arguments: Any) -> Array:
-    """Releases of Dask pass the bins and their range as one argument, or as two. The weights may follow."""
+def histogram(_: Original, block: object, bins_and_span: object, weights: object = None) -> Array:
     block = as_block(block)
-    bins, span, *rest = (*force(arguments[0]), *arguments[1:]) if _pairs_bins(original) else arguments
-    weights = _optional_block(rest[0] if rest else None)
+    bins, span = force(bins_and_span)
+    weights = _optional_block(weights)
     require(block.dtype != bool, "NumPy warns of booleans")
     require(weights is None or weights.dtype.kind == "f", "the weights are not floats")
-    bins = force(bins)
-    edges = _even_edges(block.dtype, bins, force(span)) if np.ndim(bins) == 0 else bins
+    edges = _even_edges(block.dtype, bins, span) if np.ndim(bins) == 0 else bins
     require(weights is not None or are_even(edges), "NumPy counts faster for uneven bins")
     sums = sum_by_bins([block], [edges], weights, range(block.ndim)).reshape(1, -1)
     if weights is None:
@@ -38,10 +36,6 @@ def histogram(original: Original, block: object, *arguments: Any) -> Array:
     # NumPy takes the differences of a cumulative sum, in which one such weight spoils all later bins.
     require_values((abs(sums) < np.finfo(weights.dtype).max / sums.size).all(), "the sum is not finite")
     return sums[:, 1:-1].astype(weights.dtype)
-
-
-def _pairs_bins(original: Original) -> bool:
-    return "bins_range" in original.__code__.co_varnames
 
 
 def _even_edges(dtype: DType, count: Any, span: Any) -> Array:
@@ -127,9 +121,8 @@ def _ramp(block: Array) -> Array:
     return np.arange(float(block.size)).reshape(block.shape)
 
 
-def _histogram_example(original: Original, block: Array) -> Example:
-    bins = (np.array(_EDGES), None)
-    return example(block, *([bins] if _pairs_bins(original) else bins), _ramp(block))
+def _histogram_example(_: Original, block: Array) -> Example:
+    return example(block, (np.array(_EDGES), None), _ramp(block))
 
 
 def _joint_example(_: Original, block: Array) -> Example:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import importlib
 import importlib.util
 import sys
@@ -91,13 +92,13 @@ def _later_example(_: Original, block: Array) -> Example:
 
 
 _DASK: Final = "dask.array.reductions"
-_XARRAY: Final = "xarray.compat.dask_array_ops"
+_of_xarray: Final = functools.partial(pure, "xarray.compat.dask_array_ops", earlier_module="xarray.core.dask_array_ops")
 
 for _name in "cumsum", "nancumsum":
     pure("numpy", _name, Rule(cumsum, lambda _, block: example(block, 1)))
 pure(_DASK, "_cumsum_merge", Rule(add_carry, _carry_example), role=Role.KEEPS_SIZE)
 pure(_DASK, "_prefixscan_combine", Rule(scan_later_block, _later_example))
 pure(_DASK, "_prefixscan_first", Rule(scan_first_block, lambda _, block: example(np.cumsum, block, 0, "f8")))
-pure(_XARRAY, "_dtype_push", Rule(fill_forward, _fill_example, is_for_any_size=True))
-pure(_XARRAY, "_fill_with_last_one", Rule(fill_with_carry, _carry_example), role=Role.KEEPS_SIZE)
+_of_xarray("_dtype_push", Rule(fill_forward, _fill_example, is_for_any_size=True))
+_of_xarray("_fill_with_last_one", Rule(fill_with_carry, _carry_example), role=Role.KEEPS_SIZE)
 pure("xarray.core.duck_array_ops", "_push", Rule(fill_forward, _fill_example, is_for_any_size=True))
