@@ -78,6 +78,8 @@ impl PeerSystem {
                 "h5py==3.16.0",
                 "netcdf4==1.7.6",
                 "psutil==7.2.2",
+                "rasterio==1.4.4",
+                "rioxarray==0.19.0",
                 "scipy==1.17.1",
                 "tpchgen-cli==4.0.0",
                 "xarray==2026.9.0",

@@ -22,17 +22,20 @@ from harness.goals import format_goals
 from harness.results import Result, find_difference
 from harness.session import Session
 from workloads import GROUPS, Group
-from workloads.data import make_data
+from workloads.data import make_archive, make_data
 
 # The package of each system, in run order. The first system's answer is the reference for the others.
 PACKAGES = {
     "dask": "distributed",
+    "threads": "dask",
     "baseline": "starling",
     "starling-off": "starling",
     "starling": "starling",
     "starling-resume": "starling",
     "frisky": "frisky",
 }
+# The modules of workloads that a system does not run. Threads have no client.
+LEFT_OUT = {"starling-off": ("futures",), "threads": ("futures", "everyday")}
 # A workload is repeated only while its total run time stays within this budget.
 REPEAT_BUDGET_S = 10
 # A result is flagged if other processes used more cores than this.
@@ -49,14 +52,17 @@ def main() -> int:
         print("no workload is selected: bench/README.md lists their names", file=sys.stderr)
         return 0
     try:
-        make_data(options.data, options.size, any(group.name == "earth" for group in groups))
+        if any(group.has_archive for group in groups):
+            make_archive(options.data, options.size)
+        if not all(group.has_archive for group in groups):
+            make_data(options.data, options.size, any(group.name == "earth" for group in groups))
     except ValueError as error:
         sys.exit(f"error: {error}")
     results = []
     for group in groups:
         comparison = Comparison(group, options)
         for system in PACKAGES:
-            if system in options.systems and (group.module != "futures" or system != "starling-off"):
+            if system in options.systems and group.module not in LEFT_OUT.get(system, ()):
                 comparison.run_system(system)
         results += comparison.results
     print(f"\n{format_goals(results)}", file=sys.stderr)
@@ -99,7 +105,7 @@ class Comparison:
             usages.append(usage)
             source, expected = self._references.setdefault(function, (system, answer))
             if (difference := find_difference(answer, expected)) is not None:
-                result.wrong, result.note = True, f"the answer DIFFERS from that of {source}: {difference}"
+                result.wrong, result.note = (True, f"the answer DIFFERS from that of {source}: {difference}")
             else:
                 result.note = "first answer" if source == system else f"same answer as {source}"
         result.usage = {name: round(statistics.mean(usage[name] for usage in usages), 3) for name in usages[0]}

@@ -16,7 +16,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
@@ -33,7 +33,7 @@ class RunFailed(Exception):
 class Setup:
     """A cluster, and the workloads that it is for."""
 
-    # The package with `LocalCluster`.
+    # The package with `LocalCluster`, or `dask` for its threaded scheduler.
     package: str
     # The value of Dask's setting `starling.native`.
     native: str
@@ -61,7 +61,7 @@ def main() -> None:
 def serve(connection: Connection, cleanup: ExitStack) -> None:
     setup: Setup = connection.recv()
     context = start_cluster(setup, cleanup)
-    import_workloads("frames" if setup.group.has_frames else setup.group.module).warm_up(context)
+    warm_up(setup.group, context)
     connection.send(None)
     while True:
         workload = find_workload(setup.group, connection.recv())
@@ -76,9 +76,21 @@ def serve(connection: Connection, cleanup: ExitStack) -> None:
         del answer
 
 
+def warm_up(group: Group, context: Context) -> None:
+    if not group.has_archive:
+        import_workloads("frames" if group.has_frames else group.module).warm_up(context)
+        return
+    for function in group.functions:
+        find_workload(group, function)(replace(context, data=context.data / "sample", output=Path.cwd() / function))
+
+
 def start_cluster(setup: Setup, cleanup: ExitStack) -> Context:
     import dask
 
+    output = Path.cwd() / "output"
+    if setup.package == "dask":
+        dask.config.set(scheduler="threads", num_workers=setup.workers * setup.threads)
+        return Context(None, iter, [os.getpid()], setup.size, setup.data, output)
     dask.config.set({"starling.native": setup.native})
     package = importlib.import_module(setup.package)
     is_frisky = setup.package == "frisky"
@@ -95,7 +107,7 @@ def start_cluster(setup: Setup, cleanup: ExitStack) -> Context:
     client = cluster.get_client() if is_frisky else package.Client(cluster, **journal)
     cleanup.callback(client.close)
     pids = import_everywhere(client, setup)
-    return Context(client, package.as_completed, pids, setup.size, setup.data, Path.cwd() / "output")
+    return Context(client, package.as_completed, pids, setup.size, setup.data, output)
 
 
 def import_everywhere(client: Any, setup: Setup) -> list[int]:

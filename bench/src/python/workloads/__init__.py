@@ -41,6 +41,8 @@ class Group:
     module: str
     functions: tuple[str, ...]
     has_frames: bool = False
+    # True if it reads the data of `archive.py`. Each workload then runs on a sample first, which pays for its imports.
+    has_archive: bool = False
     # Each worker's memory limit in bytes, if it is part of the workload.
     memory_limit: int | None = None
 
@@ -76,6 +78,40 @@ GROUPS = (
         ("quadratic_mean", "anom_mean", "double_diff", "basic_sum", "dot", "map_overlap", "columns_to_rows", "climate"),
     ),
     Group("earth", "earth", ("covariances", "global_mean", "seasons", "basins", "hot_days", "trends", "cold_spells")),
+    Group(
+        "notebooks",
+        "notebooks",
+        (
+            "el_nino",
+            "ensemble_warming",
+            "wind_power",
+            "eddies",
+            "heavy_rain",
+            "leading_modes",
+            "slopes",
+            "cell_activity",
+            "ship_track",
+            "flight_delays",
+        ),
+        has_archive=True,
+    ),
+    Group(
+        "tutorials",
+        "tutorials",
+        (
+            "heat_stress",
+            "seasonal_means",
+            "coral_bleaching",
+            "mixed_layer",
+            "drought",
+            "spectra",
+            "land_cover",
+            "publish",
+            "flat_field",
+            "baskets",
+        ),
+        has_archive=True,
+    ),
     Group("futures", "futures", ("roundtrip", "noops", "shared_inputs", "pipeline", "uneven", "straggler")),
     Group("low-memory", "arrays", ("large_anom_mean",), memory_limit=400_000_000),
 )

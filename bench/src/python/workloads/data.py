@@ -7,7 +7,7 @@ import math
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 
@@ -30,6 +30,7 @@ TABLE_FILES = {
     "lineitem": 12,
 }
 ROW_GROUP_ROWS = 125_000
+SAMPLE_SIZE = 0.002
 
 
 def make_data(folder: Path, size: float, has_fields: bool = False) -> None:
@@ -41,12 +42,6 @@ def make_data(folder: Path, size: float, has_fields: bool = False) -> None:
     ValueError
         If the folder has data of another size.
     """
-    folder.mkdir(parents=True, exist_ok=True)
-    marker = folder / "size"
-    if not marker.exists():
-        marker.write_text(str(size))
-    if float(marker.read_text()) != size:
-        raise ValueError(f"{folder} has data of size {marker.read_text()}: use that size, or another folder")
     writers: dict[str, Callable[[Path], None]] = {table: partial(write_table, table, size) for table in TABLE_FILES}
     writers["lineitem-csv"] = partial(write_csv, folder / "lineitem")
     writers["orders-export"] = partial(write_export, folder / "orders")
@@ -54,6 +49,24 @@ def make_data(folder: Path, size: float, has_fields: bool = False) -> None:
     if has_fields:
         writers["fields.zarr"] = partial(write_fields, size)
         writers["packed"] = partial(write_packed, folder / "fields.zarr")
+    write_missing(folder, size, writers)
+
+
+def make_archive(folder: Path, size: float) -> None:
+    """Like :func:`make_data` for the data sets of `archive.py`, and their samples."""
+    from .archive import WRITERS
+
+    for target, factor in ((folder, size), (folder / "sample", SAMPLE_SIZE)):
+        write_missing(target, factor, {name: partial(write, factor) for name, write in WRITERS.items()})
+
+
+def write_missing(folder: Path, size: float, writers: Mapping[str, Callable[[Path], None]]) -> None:
+    folder.mkdir(parents=True, exist_ok=True)
+    marker = folder / "size"
+    if not marker.exists():
+        marker.write_text(str(size))
+    if float(marker.read_text()) != size:
+        raise ValueError(f"{folder} has data of size {marker.read_text()}: use that size, or another folder")
     for name, write in writers.items():
         if not (folder / name).exists():
             with tempfile.TemporaryDirectory(dir=folder) as scratch:
@@ -124,7 +137,7 @@ def write_fields(size: float, target: Path) -> None:
     """Three years of daily temperatures and winds, with 360 longitudes. A third of the cells have no values."""
     import xarray as xr
 
-    latitudes, longitudes = np.linspace(-89, 89, max(2, round(180 * size))), np.arange(360)
+    latitudes, longitudes = (np.linspace(-89, 89, max(2, round(180 * size))), np.arange(360))
     coordinates = {"time": pd.date_range("2020-01-01", "2022-12-31"), "lat": latitudes, "lon": longitudes}
     gaps = np.where(np.sin(latitudes[:, None] / 9) + np.cos(longitudes / 23) > 0.4, np.nan, 0)
     random, shape = da.random.default_rng(1), tuple(map(len, coordinates.values()))
