@@ -23,6 +23,7 @@ from starling._clusters.takeover.agents.wrapping import replaced
 _HAND_OVER_SECONDS: Final = 240.0
 """How long a retiring node may finish its tasks. Kubernetes' operator abandons its request after 300 s."""
 _RECIPIENT_SECONDS: Final = 45.0
+_FRESH_LOAD_SECONDS: Final = 10.0
 _GATEWAY_SECONDS: Final = 3.0
 """How long a request of dask-gateway is held. It sends no heartbeat meanwhile, and without one the cluster is ended."""
 _CLOSE_SECONDS: Final = 30.0
@@ -67,6 +68,7 @@ class Scaling:
         """By the name of a worker that is leaving: `retire` if its node should hand over, `stop` if no other stays, and
         `None` while it waits for the node of one that does."""
         self._retirements: dict[str, asyncio.Future[Any]] = {}
+        self._updates = 0
         self._originals: dict[str, Any] = {}
         self._undo = contextlib.ExitStack()
         for wrapper in (self.adaptive_target, self.workers_to_close, self.retire_workers):
@@ -81,6 +83,7 @@ class Scaling:
 
     def update(self, load: Load | None) -> None:
         previous, self.load = self.load, load
+        self._updates += 1
         if load is None or previous is None or load.is_busy or load.finished != previous.finished:
             self.note_activity()
         self._changes.notify()
@@ -174,6 +177,7 @@ class Scaling:
         if sum((workers is not None, names is not None, bool(selection))) > 1:
             refused: dict[str, Any] = await original(workers, names=names, **selection)
             return refused
+        await self._wait_for_fresh_load()
         given = names if names is not None else self.workers_to_close(**selection) if workers is None else workers
         wanted, present = set(map(str, given)), list(self._scheduler.workers.values())
         # A SpecCluster gives names in place of addresses. Dask ignores them, and the cluster then closes the workers.
@@ -198,6 +202,12 @@ class Scaling:
         if retirements:
             await asyncio.wait(retirements, timeout=_GATEWAY_SECONDS if has_gateway(self._scheduler) else None)
         return {address: info for it in retirements if it.done() for address, info in it.result().items()}
+
+    async def _wait_for_fresh_load(self) -> None:
+        """The last report may lack a node that has just joined, or its results, and so may the one being taken."""
+        fresh = self._updates + 2
+        timeout = _GATEWAY_SECONDS if has_gateway(self._scheduler) else _FRESH_LOAD_SECONDS
+        await self._changes.until(lambda: self._updates >= fresh, timeout)
 
     async def _retire(self, worker: Any, finish: Callable[..., Any] | None) -> dict[str, Any]:
         name = str(worker.name)
