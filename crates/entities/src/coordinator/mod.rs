@@ -224,8 +224,9 @@ impl Coordinator {
         let (after, end) = (Bytes::from_static(VERSION_KEYS.0), Bytes::from_static(VERSION_KEYS.1));
         let (versions, _) = self.quorum.scan_table(after, end, usize::MAX).await?;
         let counts = self.quorum.read_table(vec![Bytes::from_static(COUNTS_KEY)], 0).await?;
+        let voters = self.quorum.view().borrow().voters.clone();
         let mut state = self.state.lock();
-        state.versions.load(&versions);
+        state.versions.load(&versions, &voters);
         counts.iter().flatten().for_each(|row| state.mail.load(row));
         Ok(())
     }

@@ -104,12 +104,16 @@ impl Versions {
     }
 
     /// Adds stored rows.
-    pub(super) fn load(&mut self, rows: &[Row]) {
+    pub(super) fn load(&mut self, rows: &[Row], voters: &[NodeId]) {
         for (key, value) in rows {
             let Ok((mut versions, rest)) = postcard::take_from_bytes::<TypeVersions>(value) else { continue };
             versions.borrowed = postcard::from_bytes(rest).unwrap_or(0);
             if std::mem::replace(&mut versions.cluster, self.cluster) != self.cluster {
                 versions.hosts.clear();
+            }
+            // After a shutdown of all nodes, a later version must not take over only because it is back first.
+            for (node, host) in &mut versions.hosts {
+                host.is_replaced &= !voters.contains(node);
             }
             self.types.insert(String::from_utf8_lossy(&key[VERSION_KEYS.0.len()..]).into_owned(), versions);
         }
@@ -235,7 +239,7 @@ mod tests {
         for (step, (hosts, expected)) in steps.iter().enumerate() {
             // Each step has another leader.
             versions = Versions::new(Term(1));
-            versions.load(&rows);
+            versions.load(&rows, &VOTERS);
             assert_eq!(hosted(&mut versions, hosts, Instant::now()), *expected, "step {step}");
             rows.extend(versions.take_writes().into_iter().map(|(key, value)| (key, value.unwrap())));
         }
@@ -248,6 +252,12 @@ mod tests {
         assert_hosted(&[(old, 1), (canary, 1), (&[(2, 2), (3, 2)], 1), (new, 2)]);
         assert_hosted(&[(old, 1), (canary, 1), (&[(-1, 1), (2, 2)], 2)]);
         assert_hosted(&[(old, 1), (canary, 1), (old, 1), (new, 2), (canary, 2), (&[(1, 1)], 2), (old, 1), (canary, 2)]);
+    }
+
+    #[test]
+    fn a_restart_of_all_voters_does_not_end_a_rollout() {
+        let (old, canary) = (&[(1, 1), (2, 1)][..], &[(1, 1), (2, 2)][..]);
+        assert_hosted(&[(old, 1), (canary, 1), (&[(-1, 1), (-2, 2)], 1), (&[(2, 2)], 1), (canary, 1)]);
     }
 
     #[test]
