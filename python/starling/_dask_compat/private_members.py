@@ -48,6 +48,12 @@ def is_any_dask_lock_held() -> bool:
     return any(lock is not None and lock.locked() for lock in locks)
 
 
+def bit_generator_of_sparse() -> Any:
+    """That of `sparse.random`, or `None`. dask.array imports the package if it is installed."""
+    generator = getattr(sys.modules.get("sparse.numba_backend._utils"), "default_rng", None)
+    return getattr(generator, "bit_generator", None)
+
+
 def temporary_names_class() -> Any:
     """The class of the objects that draw names of temporary files, each from its generator `rng`."""
     return vars(tempfile)["_RandomNameSequence"]

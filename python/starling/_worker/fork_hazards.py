@@ -68,6 +68,14 @@ class ForkHazards:
         return None
 
 
+def reseed_global_generators() -> None:
+    """For a forked process. Python does that for its own generator."""
+    if (module := sys.modules.get("numpy.random")) is not None:
+        module.seed()
+    if (of_sparse := private_members.bit_generator_of_sparse()) is not None:
+        of_sparse.state = type(of_sparse)().state
+
+
 def _open_files() -> dict[str, str]:
     files = {}
     for descriptor in os.listdir("/proc/self/fd"):
@@ -100,5 +108,7 @@ def _generators() -> list[object]:
     found = [value for value in gc.get_objects() if issubclass(type(value), bases)]
     # The generators of temporary names renew themselves after a fork, and `SystemRandom` has no state.
     renewed = [value.rng for value in found if type(value) is name_sequence]
+    if (of_sparse := private_members.bit_generator_of_sparse()) is not None:
+        renewed += [of_sparse, of_sparse.seed_seq]
     harmless = (name_sequence, random.SystemRandom)
     return [value for value in found if type(value) not in harmless and value not in renewed]

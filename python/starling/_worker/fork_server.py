@@ -23,7 +23,7 @@ from typing import Final, NoReturn
 
 from starling import _os
 from starling._clusters.deploy.program import IMPORTS_VARIABLE
-from starling._worker.fork_hazards import ForkHazards
+from starling._worker.fork_hazards import ForkHazards, reseed_global_generators
 
 assert sys.platform == "linux"
 
@@ -54,8 +54,7 @@ def serve(node: socket.socket) -> socket.socket:
     slot_socket = _Server(node).run()
     for number, handler in handlers.items():
         signal.signal(number, handler)
-    if (random := sys.modules.get("numpy.random")) is not None:
-        random.seed()
+    reseed_global_generators()
     return slot_socket
 
 
