@@ -6,7 +6,6 @@ that graph.
 
 from __future__ import annotations
 
-import functools
 import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
@@ -23,6 +22,7 @@ from starling._core.keys import has_token
 from starling._core.lazy_exports import lazy_exports
 from starling._core.task import Task
 from starling._dask_compat import graphs
+from starling._dask_compat.array_layers import find_arrays, find_arrays_of
 from starling._diagnostics import versions
 from starling._frames import hooks as frame_hooks
 from starling._graph import repetition
@@ -31,6 +31,7 @@ from starling._graph.graph import layer_of as _name_of
 from starling._graph.options import with_annotations
 from starling._graph.pickling import Runners
 from starling._graph.pipeline import submit_graph
+from starling._graph.planning_notice import PlanningNotice
 from starling._graph.target import Target
 from starling._protocol import call_format, serialization
 from starling._shuffle.halos import join_halos
@@ -76,11 +77,14 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
 
 
 def _get(client: Client, dsk: Any, keys: Any, sync: bool, options: Mapping[str, Any]) -> Any:
-    with paused_gc():
+    notice = PlanningNotice(find_arrays(dsk))
+    with paused_gc(), notice.watch():
         lowered = graphs.lower(dsk, keys)
     lowered = lowered._replace(keys=[lowered.keys, repetition.appending_keys(lowered.graph)])
     staging = Staging.BLOCKING if sync else Staging.NONE
-    futures = graphs.map_keys(lowered.keys, _submit_lowered(client, lowered, options, not sync, staging).__getitem__)
+    futures = graphs.map_keys(
+        lowered.keys, _submit_lowered(client, lowered, options, not sync, staging, notice).__getitem__
+    )
     if not sync:
         return futures[0]
     try:
@@ -121,7 +125,7 @@ def persist(client: Client, collections: Any, optimize_graph: bool = True, **opt
 def submit_unlisted(client: Client, expression: Any) -> list[list[Task]]:
     """See `Client._submit_unlisted`."""
     lowered = graphs.lower(expression, expression.__dask_keys__())
-    futures = _submit_lowered(client, lowered, {}, keeps_futures=False, staging=Staging.NONE)
+    futures = _submit_lowered(client, lowered, {}, keeps_futures=False, staging=Staging.NONE, notice=PlanningNotice({}))
     return [[futures[key]._task for key in flatten([keys])] for keys in lowered.keys]
 
 
@@ -164,15 +168,21 @@ def _submit_together(
     `finalize`, and otherwise for its partitions.
     """
     positions = [position for position, value in enumerate(values) if is_dask_collection(value)]
-    with paused_gc():
+    notice = PlanningNotice(find_arrays_of(values[position] for position in positions))
+    with paused_gc(), notice.watch():
         lowered, collections = graphs.lower_collections([values[it] for it in positions], optimize_graph, finalize)
-    futures = _submit_lowered(client, lowered, options, keeps_futures=True, staging=Staging.DEFERRED)
+    futures = _submit_lowered(client, lowered, options, keeps_futures=True, staging=Staging.DEFERRED, notice=notice)
     copies = ({key: Future(futures[key]._task, client, futures[key].key) for key in keys} for keys in lowered.keys)
     return list(zip(positions, collections, copies, strict=True))
 
 
 def _submit_lowered(
-    client: Client, lowered: graphs.Lowered, options: Mapping[str, Any], keeps_futures: bool, staging: Staging
+    client: Client,
+    lowered: graphs.Lowered,
+    options: Mapping[str, Any],
+    keeps_futures: bool,
+    staging: Staging,
+    notice: PlanningNotice,
 ) -> dict[Any, Future]:
     """Submits the tasks that the keys need, and returns their futures. For `keeps_futures`, see :class:`TaskGraph`."""
     options, wanted = with_annotations(options), dict.fromkeys(flatten([lowered.keys]))
@@ -181,11 +191,16 @@ def _submit_lowered(
     has_named_layer = not all(map(has_token, lowered.layer_names))
     tasks = TaskGraph(lowered.graph, wanted, lowered.annotations, options, keeps_futures, has_named_layer)
     tasks.block_bytes = lowered.block_bytes
+    tasks.arrays = notice.arrays
     tasks.has_separate_outcomes = staging is not Staging.BLOCKING
     target = Target(client, is_local=type(client.cluster) is LocalCluster)
-    with paused_gc():
+    with paused_gc(), notice.watch(len(tasks.nodes)):
         client._journal().plan_graph(tasks, target)
-    submit = functools.partial(submit_graph, target=target, runners=_RUNNERS, added=_PASSES)
+
+    def submit(stage: TaskGraph) -> dict[Any, Future]:
+        with notice.watch(len(stage.nodes)):
+            return submit_graph(stage, target, _RUNNERS, _PASSES)
+
     futures = submit_in_stages(tasks, target, submit, lowered.expression, staging)
     tasks.saver.label_futures(futures)
     return futures

@@ -20,16 +20,32 @@ register_with_numpy(lambda: importlib.import_module("starling._blocks.rules"))
 
 
 def rewrite_blocks(graph: TaskGraph, target: Target) -> None:
-    """Fuses the tasks of arrays, and lets their workers apply the rules."""
-    if graph.block_bytes and not settings.why_not_applied(graph.block_bytes):
-        from starling._blocks.graph.forms import Compiler
+    """Fuses the tasks of arrays, lets their workers apply the rules, and batches those that are still small."""
+    if not graph.block_bytes:
+        return
+    applies_rules = not settings.why_not_applied(graph.block_bytes)
+    if not applies_rules and not _may_batch(graph):
+        return
+    from starling._blocks.graph.forms import Compiler
+
+    compiler = Compiler()
+    if applies_rules:
         from starling._blocks.graph.planning import plan_fusion
         from starling._blocks.graph.rewriting import Rewriter
 
         fusible = set() if graph.saver.observes_tasks else fusible_keys(graph, target)
-        plan = plan_fusion(graph, fusible, Compiler())
+        plan = plan_fusion(graph, fusible, compiler)
         compares = read_settings().mode is Mode.COMPARE
         Rewriter(graph, plan, settings.elements_min(), compares).rewrite()
+    if _may_batch(graph):
+        from starling._blocks.batches.rewriting import batch_small_tasks
+
+        batch_small_tasks(graph, target, compiler)
+
+
+def _may_batch(graph: TaskGraph) -> bool:
+    is_large = len(graph.nodes) >= settings.MANY_TASKS_MIN
+    return is_large and not graph.saver.observes_tasks and settings.allows_batches()
 
 
 def join_unknown(graph: TaskGraph, target: Target) -> None:

@@ -12,7 +12,7 @@ from typing import Any, Final
 from starling._dask_compat import block_functions
 from starling._dask_compat.flat_tasks import flatten_with_keys
 from starling._dask_compat.known_functions import Access, Source, record_of
-from starling._dask_compat.lazy_tasks import ChainTask, LayerTask
+from starling._dask_compat.lazy_tasks import BatchTask, ChainTask, LayerTask
 from starling._dask_compat.sources import Repeat, class_name, repeat_for
 from starling._protocol import serialization
 
@@ -44,7 +44,7 @@ class EffectFinder:
         self._by_id: dict[int, tuple[Effect, Any]] = {}
 
     def of_task(self, node: Any) -> Effect:
-        if type(node) is ChainTask:
+        if type(node) in (BatchTask, ChainTask):
             return max(map(self.of_task, node.tasks))
         if type(node) is LayerTask and (pattern := node.layer.pattern) is not None and pattern.are_variables_immutable:
             return self.of_value(pattern.example.literals)
@@ -56,7 +56,9 @@ class EffectFinder:
 
     def _of_values(self, values: Iterable[Any]) -> Effect:
         objects = [value for value in values if type(value) not in _LEAVES]
-        effect = max(map(self.of_value, objects), default=Effect.COMPUTES)
+        # A program has the same functions for each of its blocks.
+        distinct = dict(zip(map(id, objects), objects, strict=True)).values()
+        effect = max(map(self.of_value, distinct), default=Effect.COMPUTES)
         if effect is Effect.UNKNOWN:
             others = [value for value in objects if not _is_pandas_parser(value)]
             # A parser that no known function feeds may read any path.

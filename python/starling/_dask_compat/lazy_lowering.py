@@ -6,6 +6,7 @@ steps: it fuses `Blockwise` layers, culls, and fuses linear chains.
 
 from __future__ import annotations
 
+import functools
 import itertools
 import math
 import sys
@@ -86,7 +87,7 @@ class _Layers:
                 self._materialized.update(layer.mapping if type(layer) is MaterializedLayer else layer)
 
     def __contains__(self, key: Any) -> bool:
-        return self._blockwise_of(key) is not None or key in self._materialized
+        return key in self._materialized or self._blockwise_of(key) is not None
 
     def node(self, key: Any) -> GraphNode | None:
         """`None` for a key that the graph does not define, such as that of a future."""
@@ -97,6 +98,8 @@ class _Layers:
             return value
         if type(value) is tuple and (task := self._reduction_task(key, value)) is not None:
             return task
+        if type(value).__name__ == "ndarray":
+            return DataNode(key, value)
         node: GraphNode | None = convert_legacy_graph({key: value}, self).get(key)
         return node
 
@@ -124,9 +127,12 @@ class _Layers:
         return argument if literal is None else literal
 
     def _reduction_task(self, key: Any, task: tuple[Any, ...]) -> LayerTask | None:
-        if len(task) != 2 or type(task[1]) is not list or not callable(task[0]) or type(key) is not tuple:
+        if len(task) != 2 or type(task[1]) not in (list, tuple) or not callable(task[0]) or type(key) is not tuple:
             return None
-        items, shape = task[1], [len(task[1])]
+        # Such as flox's selection of a cohort. Other passes look for plain functions.
+        if type(task[1]) is tuple and type(task[0]) is not functools.partial:
+            return None
+        items, shape = (task[1], [len(task[1])]) if type(task[1]) is list else ([task[1]], [])
         while (kinds := set(map(type, items))) == {list}:
             if len(lengths := set(map(len, items))) > 1:
                 return None

@@ -101,11 +101,55 @@ class ChainTask(LazyTask):
         functions = (it.layer.function if type(it) is LayerTask else getattr(it, "func", None) for it in self.tasks)
         return sum([function is getter for function in functions for getter in getters]) > 1
 
+    def merge_basic_slices(self) -> GraphNode | None:
+        """What `expand` gives, many times faster, if the chain begins with a plain read and a basic index."""
+        arrays = sys.modules["dask.array.optimization"]
+        read, selection, *later = self.tasks
+        if type(read) is not LayerTask or read.layer.function is not arrays.getter or read.dependencies:
+            return None
+        if type(selection) is not Task or selection.func not in arrays.GETTERS or len(selection.args) != 2:
+            return None
+        if any(getattr(task, "func", None) in arrays.GETTERS for task in later):
+            return None
+        literals = read.literals()
+        index = getattr(selection.args[1], "value", selection.args[1])
+        if len(literals) != 3 or not _is_basic_index(literals[2]) or not _is_basic_index(index):
+            return None
+        try:
+            merged = Task(selection.key, *literals[:2], arrays.fuse_slice(literals[2], index))
+        except NotImplementedError:
+            return None
+        return ChainTask(self.key, (merged, *later)) if later else merged
+
     def expand(self) -> GraphNode:
         tasks = (task.expand() if isinstance(task, LazyTask) else task for task in self.tasks)
         graph = {self.key: Task.fuse(*tasks, key=self.fused_key())}
         fused: GraphNode = sys.modules["dask.array.optimization"]._optimize_slices(graph)[self.key]
         return fused
+
+
+def _is_basic_index(index: object) -> bool:
+    return type(index) is tuple and all(type(item) is slice or isinstance(item, Integral) for item in index)
+
+
+class BatchTask(LazyTask):
+    """Small tasks that run as one. No other task joins it."""
+
+    __slots__ = ("_build", "tasks")
+
+    def __init__(
+        self, key: Any, dependencies: Any, tasks: tuple[GraphNode, ...], build: Callable[[], GraphNode]
+    ) -> None:
+        self.key, self._dependencies = key, dependencies  # type: ignore[misc]
+        self.tasks = tasks
+        self._build = build
+
+    @property
+    def block_fusion(self) -> bool:
+        return True
+
+    def expand(self) -> GraphNode:
+        return self._build()
 
 
 _fused_name: Final[Callable[[tuple[Any, ...]], Any]] = functools.lru_cache(default_fused_keys_renamer)
@@ -237,11 +281,12 @@ class BlockwiseLayer:
 
 class ReductionLayer:
     """Tasks of the form `(function, nested lists of keys)` with the same function and nesting, as in a tree
-    reduction."""
+    reduction. The lists may also be a single key."""
 
     def __init__(self, tasks: Mapping[Any, Any], key: Any, dependencies: tuple[Any, ...]) -> None:
         self._tasks = tasks
         self.function = tasks[key][0]
+        self.takes_lists = type(tasks[key][1]) is list
         example = flatten_task(self.expand(key, dependencies))
         self.pattern = Pattern(example) if example is not None and example.inputs == dependencies else None
 

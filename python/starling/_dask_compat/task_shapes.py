@@ -37,6 +37,12 @@ def shape_of(structure: Structure) -> Shape:
     return Shape(tuple(calls), result, tuple(numbers[Kind.LITERAL]), tuple(numbers[Kind.INPUT]))
 
 
+def canonical_node(node: Any) -> Any:
+    """A journal knows the call of a function on one key as Dask's task, also if it is lazy."""
+    is_single_call = type(node) is lazy_tasks.LayerTask and not getattr(node.layer, "takes_lists", True)
+    return node.expand() if is_single_call else node
+
+
 def is_subgraph(function: Any) -> bool:
     return function is flat_tasks.EXECUTE_SUBGRAPH
 

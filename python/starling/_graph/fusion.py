@@ -18,6 +18,7 @@ from typing import Any, Final
 from dask import config
 
 from starling._dask_compat.graphs import TASK_CLASSES, Alias
+from starling._dask_compat.lazy_tasks import BatchTask
 from starling._graph.graph import PLACEMENT_OPTIONS, STEP_OPTIONS, TaskGraph
 from starling._graph.retry_safety import RetrySafety
 from starling._graph.target import Target
@@ -68,6 +69,7 @@ def fuse_tasks(graph: TaskGraph, target: Target) -> None:
     inputs = _inputs_of_tasks(graph)
     with_parts = graph.splits.keys() | graph.exchanges.keys()
     fusible -= {key for key, sources in inputs.items() if len(sources) == 1 and next(iter(sources)) in with_parts}
+    fusible -= {key for key, node in graph.nodes.items() if type(node) is BatchTask}
     ends = graph.outputs | graph.checkpoints | graph.chain_ends
     if own_options:
         # A group ends where the options change.

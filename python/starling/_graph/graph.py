@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Hashable, Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from starling._core.task import Task
+from starling._dask_compat.array_layers import ArrayLayer
 from starling._dask_compat.graphs import Alias, GraphNode
 from starling._dask_compat.lazy_tasks import ChainTask
 
@@ -79,6 +80,8 @@ class TaskGraph:
     """True if the user chose the name of a layer. Then all keys count as `ambiguous`."""
     block_bytes: int = 0
     """The size of the largest block of its arrays, if that is known."""
+    arrays: Mapping[Hashable, ArrayLayer] = dataclasses.field(default_factory=dict)
+    """By the names of their layers."""
     earlier: dict[Key, Task] = dataclasses.field(default_factory=dict)
     """The tasks that earlier stages have submitted or found, and that are still needed."""
     retained: dict[Key, dict[Item, int] | None] = dataclasses.field(default_factory=dict)
@@ -128,6 +131,10 @@ class TaskGraph:
     @property
     def has_retries(self) -> bool:
         return bool(self.options.get("retries") or self.annotations.get("retries"))
+
+    def kept_keys(self) -> set[Key]:
+        """The tasks whose results are needed by themselves, and so must stay the outputs of tasks."""
+        return {*self.outputs, *self.splits, *self.retained, *self.whole_outputs}
 
     def task_key(self, key: Key) -> Key:
         """The key under which a node runs. Dask names a chain after all its layers."""

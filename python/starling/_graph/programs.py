@@ -15,6 +15,7 @@ from starling._protocol import call_format, function_pickles, fused_steps, seria
 from starling._protocol.call_format import PickledFunction
 from starling._protocol.fused_steps import Program
 from starling._protocol.load_hooks import may_load_slowly
+from starling._protocol.portable_functions import PortableFunction
 from starling._protocol.reducers import LoadsAs
 
 _CACHEABLE_BYTES_MAX: Final = 64 * 1024
@@ -66,7 +67,7 @@ def _preload(program: Program) -> Any:
 def _is_immutable(value: Any) -> bool:
     """True if no task could tell a shared value from its own copy."""
     kind = type(value)
-    if kind in serialization.PLAIN:
+    if kind in serialization.PLAIN or kind is PortableFunction:
         return True
     if kind is tuple:
         return all(map(_is_immutable, value))

@@ -23,6 +23,7 @@ from starling._blocks.engine.passes import force
 from starling._blocks.rules.partials import COMPOSED
 from starling._core import kernel_library
 from starling._dask_compat import graphs
+from starling._dask_compat.array_layers import find_arrays
 from starling._dask_compat.block_functions import helper_of
 from starling._dask_compat.known_functions import UFUNC, Access, Check, all_records, find_function
 from starling._dask_compat.lazy_tasks import LazyTask
@@ -100,6 +101,7 @@ def rewrite(expression, keys, has_separate_outcomes=False):
     """The graph after the passes that precede its submission."""
     lowered = graphs.lower(expression, keys)
     graph = TaskGraph(lowered.graph, dict.fromkeys(flatten([lowered.keys])), block_bytes=lowered.block_bytes)
+    graph.arrays = find_arrays(expression)
     graph.has_separate_outcomes = has_separate_outcomes
     added = starling.dask._PASSES
     for run in culling.cull_tasks, *added.before_splitting, splitting.split_outputs, *added.after_splitting:

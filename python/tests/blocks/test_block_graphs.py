@@ -20,6 +20,7 @@ from starling import Client
 from starling._blocks.graph.outcomes import number_outcomes
 from starling._blocks.graph.outputs import number_parts
 from starling._blocks.program import run_program
+from starling._dask_compat import lazy_lowering
 from starling._graph.splitting import selection_of
 from starling._protocol import wire
 from starling.errors import NativeError
@@ -256,3 +257,40 @@ def test_compare_reports_a_rule_that_differs(client):
             other.submit(corrupt).result()
             with pytest.raises(NativeError, match=r"dask:_sqrt differs: at \(0, 0\)"):
                 x.std(0).compute(scheduler=other)
+
+
+def rewrite_arrays(*arrays, has_separate_outcomes=False):
+    expression = dask.base.collections_to_expr(list(arrays)).optimize()
+    with dask.config.set(ANY_SIZE):
+        return rewrite(expression, expression.__dask_keys__(), has_separate_outcomes)[0]
+
+
+def test_persisted_blocks_share_a_read_only_if_its_source_is_known():
+    def count_shared(source):
+        # With a lock, Dask reads an array in memory as it reads a stored one.
+        weights = da.cos(da.from_array(source, (3, 5), name=False, lock=True))
+        graph = rewrite_arrays(da.from_array(VALUES, (1, 3, 5)) * weights, has_separate_outcomes=True)
+        return sum(key[0].startswith("shared-") for key in graph.nodes)
+
+    assert count_shared(VALUES[0]) == 2
+    assert count_shared(Source(VALUES[0])) == 0
+
+
+def test_the_known_consumers_of_an_unknown_function_form_one_region():
+    x = read().map_blocks(lambda block: block + 1, meta=VALUES[:0])
+    assert count_tasks(x.mean(0), x.std(0))["fused-var"] == 32
+
+
+@pytest.mark.parametrize("index", [np.s_[:, 3, 2], np.s_[1:, 1:5:2], np.s_[:, ::-1, -2], np.s_[::3, None, 4]])
+def test_a_lazy_layer_reads_the_same_slices_as_dask(index, monkeypatch):
+    monkeypatch.setattr(lazy_lowering, "_BLOCKS_MIN", 1)
+    indexes = []
+    array = read(chunks=(2, 3, 5))[index]
+    monkeypatch.setattr(Source, "__getitem__", lambda self, item: indexes.append(repr(item)) or self.values[item])
+    for result in array, array * 2:
+        expected = result.compute(scheduler="sync")
+        dasks = sorted(indexes)
+        indexes.clear()
+        np.testing.assert_array_equal(compute(result)[0], expected, strict=True)
+        assert sorted(indexes) == dasks
+        indexes.clear()

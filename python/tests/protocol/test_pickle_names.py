@@ -118,6 +118,11 @@ def test_the_names_in_pickles_of_fused_tasks_stay() -> None:
     assert all(pickle.loads(pickled).__name__ == name for pickled, name in pickles_of(names).items())
 
 
+def test_the_names_in_pickles_of_batches_stay() -> None:
+    names: dict[str, tuple[str, ...]] = {"_blocks.batches.running": ("Recipe", "run_batch")}
+    assert all(pickle.loads(pickled).__name__ == name for pickled, name in pickles_of(names).items())
+
+
 def test_the_names_in_the_graph_of_a_rechunked_array_stay() -> None:
     names = {
         "_dask_hooks.exchanges.layers": ("_ExchangeLayer", "_annotate"),

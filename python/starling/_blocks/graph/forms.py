@@ -13,6 +13,8 @@ import operator
 from collections.abc import Hashable, Sequence
 from typing import Any, NamedTuple
 
+import numpy as np
+
 from starling._blocks.graph.code import Code, Wired, compile_calls, join_codes
 from starling._dask_compat.flat_tasks import FlatTask, flatten_task
 from starling._dask_compat.graphs import Alias, GraphNode, Task
@@ -60,6 +62,18 @@ class Form:
         self.read_elements = sum(part.read_elements for part in parts)
 
 
+class CompiledLayer:
+    """A layer of lazy tasks that the planner has made itself."""
+
+    @property
+    def form(self) -> Form:
+        raise NotImplementedError
+
+    def literals_of(self, key: Key) -> list[object]:
+        """Those of the form's code."""
+        raise NotImplementedError
+
+
 class _Flattened(NamedTuple):
     """A task that follows no pattern."""
 
@@ -74,8 +88,7 @@ class Compiler:
     """Builds each distinct code and form once. The forms are complete only after `finish`."""
 
     def __init__(self) -> None:
-        self.layer_forms: dict[object, Form] = {}
-        """By the `layer` of lazy tasks."""
+        self._layer_forms: dict[object, Form] = {}
         self._task_forms: dict[Hashable, Form] = {}
         # `None` for the chains that Dask rewrites.
         self._chain_forms: dict[tuple[Form, ...], Form | None] = {}
@@ -87,7 +100,7 @@ class Compiler:
     def compile(self, node: Any) -> tuple[Form | None, Sequence[Key]]:
         """The form of a task, and the keys of that form's inputs. A task that takes a future has no form."""
         if type(node) is LayerTask:
-            return self.layer_forms.get(node.layer) or self._compile_layer(node), node.dependencies
+            return self._layer_forms.get(node.layer) or self._compile_layer(node), node.dependencies
         known = self._flattened.get(id(node))
         if known is not None:
             return known.form, known.inputs
@@ -105,7 +118,7 @@ class Compiler:
     def literals_of(self, node: Any) -> Sequence[object]:
         """For a node that has a form."""
         if type(node) is LayerTask:
-            return node.literals()
+            return node.layer.literals_of(node.key) if isinstance(node.layer, CompiledLayer) else node.literals()
         known = self._flattened.get(id(node))
         if known is not None:
             return known.literals
@@ -117,6 +130,8 @@ class Compiler:
 
     def _compile_layer(self, node: LayerTask) -> Form:
         layer = node.layer
+        if isinstance(layer, CompiledLayer):
+            return layer.form
         pattern = layer.pattern
         assert pattern is not None
         literals = node.literals()
@@ -126,7 +141,7 @@ class Compiler:
             form.unique_variables = layer.unique_variables()
             if code.reads:
                 form.read_elements = _count_read_elements(code, layer.widest_literals())
-        self.layer_forms[layer] = form
+        self._layer_forms[layer] = form
         return form
 
     def _compile_chain(self, chain: ChainTask) -> tuple[Form | None, Sequence[Key]]:
@@ -138,8 +153,15 @@ class Compiler:
             code = self._join_chain(tuple(part.code for part in parts))
             self._chain_forms[parts] = None if chain.merges_slices() else Form(code, ())
         form = self._chain_forms[parts]
-        if form is None:
-            return self._compile_flat(chain, flatten_task(chain.expand()))
+        return self._compile_merged(chain) if form is None else (form, inputs)
+
+    def _compile_merged(self, chain: ChainTask) -> tuple[Form | None, Sequence[Key]]:
+        merged = chain.merge_basic_slices() or chain.expand()
+        if type(merged) is not ChainTask:
+            return self._compile_flat(chain, flatten_task(merged))
+        form, inputs = self._compile_chain(merged)
+        if form is not None:
+            self._flattened[id(chain)] = _Flattened(chain, form, inputs, self.literals_of(merged))
         return form, inputs
 
     def _compile_flat(self, node: GraphNode, task: FlatTask | None) -> tuple[Form | None, Sequence[Key]]:
@@ -180,7 +202,7 @@ def _is_index(value: object) -> bool:
     """True for the immutable values by which the tasks of a layer usually differ."""
     if type(value) is tuple:
         return all(map(_is_index, value))
-    return value is None or type(value) in (int, slice, str)
+    return value is None or type(value) in (int, slice, str, np.int64)
 
 
 def _count_read_elements(code: Code, literals: Sequence[object]) -> int:

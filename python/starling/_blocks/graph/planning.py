@@ -48,7 +48,7 @@ def plan_fusion(graph: TaskGraph, fusible: set[Key], compiler: Compiler) -> Fusi
     forms = table.distinct_forms()
     edges = Edges.of(table.sources)
 
-    is_kept = table.select_keys({*graph.outputs, *graph.splits, *graph.retained, *graph.whole_outputs})
+    is_kept = table.select_keys(graph.kept_keys())
     is_kept[given_count:] = True
     is_end = is_kept | _find_borders(table, edges) if graph.has_separate_outcomes else is_kept
     # The retry of a region would repeat its write, or read what that has already changed.

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from starling._blocks.graph.code import Code
-from starling._blocks.graph.forms import Form
+from starling._blocks.graph.forms import CompiledLayer, Form
 from starling._blocks.graph.table import TaskTable
 from starling._blocks.program import StoredProgram, run_program
 from starling._dask_compat.flat_tasks import FlatTask, Kind, Pattern, Structure
@@ -19,7 +19,7 @@ _LEADING_LITERALS: Final = 2
 """`run_program` and the program precede the literals of the code."""
 
 
-class ProgramLayer:
+class ProgramLayer(CompiledLayer):
     """Regions whose tasks have the same forms, and are connected in the same way."""
 
     function = run_program
@@ -57,7 +57,6 @@ class ProgramLayer:
         return Task(key, run_program, self.program, *map(TaskRef, dependencies), *self.literals_of(key))
 
     def literals_of(self, key: Key) -> list[object]:
-        """Those of the code."""
         literals: list[object] = []
         for task, part in zip(self.members[key], self._parts, strict=True):
             literals += self.table.literals_of(task) if part.variables else part.example

@@ -73,7 +73,12 @@ def find_regions(
 
     is_no_fork = range(len(table)).__contains__
     found = (list(filter(is_no_fork, members)) for members in regions.members.values())
-    return [members for members in found if len(members) > 1]
+    return [members for members in found if len(members) > 1 and _is_worth_fusing(table, members, is_exported)]
+
+
+def _is_worth_fusing(table: TaskTable, members: list[int], is_exported: Mask) -> bool:
+    """Several results of mere selections would each need a task that copies them out."""
+    return any(table.form_of(task).code.is_worthwhile for task in members) or bool(is_exported[members].sum() <= 1)
 
 
 def _describe_tasks(table: TaskTable, edges: Edges, is_mergeable: Mask, is_end: Mask) -> _Tasks:

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
+from starling._blocks import settings
 from starling._blocks.graph.code import Code, Wired, join_codes
 from starling._blocks.graph.forms import Form
 from starling._blocks.graph.ordering import order_region
@@ -24,8 +25,6 @@ from starling._blocks.program import NO_RESULT, Program, StoredProgram
 from starling._dask_compat.graphs import GraphNode, List, Task, TaskRef
 from starling._graph.graph import Key, TaskGraph
 
-_LAZY_TASKS_MIN: Final = 256
-"""In a smaller graph no layer is wide, so a pattern would save nothing."""
 _code_of: Final = operator.attrgetter("code")
 
 
@@ -145,7 +144,7 @@ class Rewriter:
         if code.is_worthwhile:
             self._graph.native.add(key)
         task = layer.add(key, joined.members, joined.inputs)
-        return task if len(self._table) >= _LAZY_TASKS_MIN else task.expand()
+        return task if len(self._table) >= settings.MANY_TASKS_MIN else task.expand()
 
 
 def _find_private(graph: TaskGraph, plan: FusionPlan) -> list[bool]:

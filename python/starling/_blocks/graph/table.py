@@ -108,6 +108,10 @@ class TaskTable:
     def node_of(self, task: int) -> GraphNode:
         return self._nodes[self.keys[task]]
 
+    def is_added(self, task: int) -> bool:
+        """Such a task has no node."""
+        return self.keys[task] not in self._nodes
+
     def form_of(self, task: int) -> Form:
         form = self.forms[task]
         assert form is not None

@@ -81,7 +81,7 @@ class Describer:
         return done
 
     def _describe(self, key: Key) -> Description:
-        node = self._nodes.get(key)
+        node = task_shapes.canonical_node(self._nodes.get(key))
         kind = type(node)
         self._key = key
         if self._existing and key in self._existing:
@@ -106,7 +106,7 @@ class Describer:
 
     def _describe_chain(self, chain: Any) -> tuple[bytes, Sequence[Key], Traits | None]:
         parts, first_inputs, merged = [b"chain"], None, None
-        for task in chain.tasks:
+        for task in map(task_shapes.canonical_node, chain.tasks):
             is_block = type(task) is LayerTask
             local, inputs, traits = self._describe_block(task) if is_block else self._describe_task(task.key, task)
             parts.append(local + marshal.dumps(task.key[1:], 2) if is_block and task.layer.pattern.variables else local)

@@ -1,0 +1,1 @@
+"""Runs neighboring small tasks as one, whichever functions they call."""
