@@ -22,6 +22,7 @@ _FILES: Final = ("adlfs.AzureBlobFile", "fsspec.HTTPFile", "gcsfs.GCSFile", "s3f
 _DEFAULT_CACHES: Final = ("adaptive", "blockcache", "bytes", "readahead")
 """Those that these files get from their libraries, or from xarray."""
 _PAGE_CACHE: Final = "starling.PageCache"
+_HAS_FRESH_DETAILS: Final = "_starling_has_fresh_details"
 
 
 class _Unopened:
@@ -46,6 +47,23 @@ def file_of(manager: object) -> Any:
 
 def is_remote_file(file: Any) -> bool:
     return class_name(file) in _FILES and file.mode == "rb" and repeat_for(file.fs) is not Repeat.NOTHING
+
+
+def lacks_details(file: Any) -> bool:
+    """True for an unpickled file that has not asked its store yet."""
+    return file._details is None
+
+
+def load_details(file: Any) -> None:
+    """The file would ask for them with its first read, and might take them from an old listing."""
+    if getattr(file, _HAS_FRESH_DETAILS, False):
+        return
+    if class_name(file) == "s3fs.S3File" and not file.fs.version_aware:
+        file._details = file.fs.info(file.path, refresh=True)
+    elif lacks_details(file):
+        file.fs.invalidate_cache()
+        file._details = file.details
+    setattr(file, _HAS_FRESH_DETAILS, True)
 
 
 def lacks_head(manager: object) -> bool:
@@ -77,12 +95,10 @@ def read_range(file: Any, start: int, stop: int) -> bytes:
 
 def _version_of(file: Any) -> Hashable:
     """Tasks share pages only if the store says, to each of them, that the file is the same."""
-    if class_name(file) == "s3fs.S3File" and not file.fs.version_aware:
-        # s3fs would ask for these with its first read, and might take them from an old listing.
-        details = file._details = file.fs.info(file.path, refresh=True)
-    elif class_name(file) == "fsspec.HTTPFile":
+    if class_name(file) == "fsspec.HTTPFile":
         details = file.fs.info(file.url, **file.kwargs)
     else:
+        load_details(file)
         details = file.details
     version = details.get("ETag") or details.get("generation")
     return (file.fs, file.path, file.size, version) if version else object()

@@ -1,17 +1,21 @@
 """A task that waits for an object store holds no slot. `check` in this folder has the packages."""
 
 import collections
+import contextlib
 import itertools
 import json
 import os
 import threading
 import time
+import types
+from concurrent.futures import ThreadPoolExecutor, wait
 from urllib.parse import urljoin
 from urllib.request import ProxyHandler, Request, build_opener
 
 import dask
 import dask.array as da
 import dask.dataframe as dd
+import fsspec
 import icechunk
 import numpy as np
 import obstore
@@ -21,10 +25,13 @@ import pytest
 import s3fs
 import xarray as xr
 import zarr
+from block_runs import ANY_SIZE
+from dask.dataframe.io.csv import _write_csv
 from slow_store import CREDENTIAL, SlowStore, s3_options
 from waiting import until
 
-from starling import Client, get_client
+from starling import Client, get_client, native_calls
+from starling._resume.dask_io import write_hooks
 from starling._worker.store_waits import depth, throttling
 
 pytestmark = pytest.mark.filterwarnings("ignore::PendingDeprecationWarning:rioxarray")
@@ -91,6 +98,17 @@ def most_in_flight(store):
     return max(request.in_flight for request in store.requests if "/c/" in request.path)
 
 
+@contextlib.contextmanager
+def expect_native(function):
+    def count():
+        return sum(row.calls for row in native_calls() if (row.function, row.outcome) == (function, "native"))
+
+    before = count()
+    with dask.config.set(ANY_SIZE):
+        yield
+    assert count() > before, native_calls()
+
+
 def exclusively(folder):
     """A function of blocks that fails if two of its calls overlap, in whichever processes."""
 
@@ -108,7 +126,7 @@ def exclusively(folder):
 def test_reads_overlap_with_one_request_each_and_the_users_function_does_not(store, library, native):
     result = through(exclusively(store.folder), open_array(store, library))
     overlapped = expect_overlap(store)
-    with dask.config.set({"starling.native": native}), dask.annotate(speculative=False):
+    with dask.config.set({"starling.native": native} | ANY_SIZE), dask.annotate(speculative=False):
         np.testing.assert_array_equal(result.compute(), VALUES)
     assert overlapped.is_set()
     assert [request.method for request in store.requests] == ["GET"] * 16
@@ -175,12 +193,51 @@ def test_a_netcdf_file_is_downloaded_once_to_open_it_and_not_taken_for_its_succe
     np.testing.assert_array_equal(netcdf_job(store, -values).compute(), -values)
 
 
+def test_the_requests_for_the_versions_of_netcdf_files_overlap(store):
+    result = netcdf_job(store)
+    overlapped = expect_overlap(store, "HEAD")
+    with dask.annotate(speculative=False), expect_native("getter"):
+        np.testing.assert_array_equal((result * 2).compute(), VALUES * 2)
+    assert overlapped.is_set()
+    assert sum(request.method == "HEAD" for request in store.requests) == 4
+
+
+def test_a_workers_old_listing_does_not_give_a_netcdf_file_its_old_layout(client, store):
+    file_system = s3fs.S3FileSystem(**s3_options(store.url))
+    for names in ("uv", "vu"):
+        variables = {name: (("t", "x"), VALUES * ord(name)) for name in names}
+        xr.Dataset(variables).to_netcdf(store.folder / "data/a.nc", engine="h5netcdf")
+        client.submit(file_system.ls, "data", pure=False).result()
+        with xr.open_dataset(file_system.open("data/a.nc"), engine="h5netcdf") as data, expect_native("getter"):
+            np.testing.assert_array_equal((data.chunk(t=8, token=names).v / ord("v")).compute(), VALUES)
+
+
+def test_an_upload_that_waits_for_the_journal_does_not_block_the_journals_requests(client, store):
+    file_system = s3fs.S3FileSystem(**s3_options(store.url), max_concurrency=1)
+
+    def wait_for_saving_thread(_):
+        time.sleep(0.1)
+        request = ThreadPoolExecutor().submit(file_system.info, "data/x/zarr.json", refresh=True)
+        assert not wait([request], 20).not_done
+
+    def listen():
+        write_hooks.install()
+        write_hooks.clients.append(types.SimpleNamespace(before_upload=wait_for_saving_thread, after_upload=id))
+
+    client.submit(listen).result()
+    try:
+        with expect_native("load_store_chunk"):
+            (da.ones((2, 400), chunks=(1, 400)) * 2).store(open_array(store, "s3fs", max_concurrency=1), lock=False)
+    finally:
+        client.submit(lambda: write_hooks.clients.clear()).result()
+
+
 @pytest.mark.parametrize("native", ["on", "off"])
 def test_uploads_overlap_and_a_refused_one_fails_its_task(client, store, native):
     target = open_array(store, "s3fs")
     source = da.from_array(-VALUES, (1, 400))
     overlapped = expect_overlap(store, "PUT")
-    with dask.config.set({"starling.native": native}):
+    with dask.config.set({"starling.native": native} | ANY_SIZE):
         source.store(target, lock=False)
         np.testing.assert_array_equal(zarr.open_array(store.folder / "data/x"), -VALUES)
         assert overlapped.is_set()
@@ -340,6 +397,37 @@ def test_cancelling_a_task_that_is_stuck_repeats_no_neighbour(client, store):
     stuck.cancel()
     np.testing.assert_array_equal(neighbour.result(), VALUES[0])
     assert sum("/c/" in request.path for request in store.requests) == 1
+
+
+def test_a_cancelled_upload_leaves_no_truncated_file(client, store):
+    folder = store.folder
+
+    class SlowCell:
+        def __str__(self):
+            (folder / "writes").touch()
+            while not (folder / "cancelled").exists():
+                time.sleep(0.01)
+            return "last"
+
+    array = open_array(store)
+    file = fsspec.open("s3://data/rows.csv", "wt", **s3_options(store.url))
+    released = threading.Event()
+    store.intercept = lambda request: request.path.endswith("c/0/0") and not released.wait()
+    try:
+        with dask.annotate(speculative=False):
+            neighbour = client.submit(da.core.getter, array, (0,))
+        until(lambda: store.in_flight == 1)
+        upload = client.submit(_write_csv, pd.DataFrame({"v": ["first", SlowCell()]}), file, index=False, pure=False)
+        until((folder / "writes").exists)
+        upload.cancel()
+        # A task gets time to finish before it is interrupted.
+        time.sleep(2)
+        (folder / "cancelled").touch()
+        until((folder / "data/rows.csv").exists)
+    finally:
+        released.set()
+    neighbour.result()
+    assert (folder / "data/rows.csv").read_text().split() == ["v", "first", "last"]
 
 
 def test_the_neighbours_of_a_crash_run_again_one_at_a_time(store):

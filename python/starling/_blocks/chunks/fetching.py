@@ -100,6 +100,15 @@ class Fetcher:
             return np.frombuffer(response, "u1")
         return None if response is None else response.as_numpy_array()
 
+    def identify_file(self, file: Any) -> None:
+        """Precedes the use of a remote file's `details`."""
+        if remote_netcdf.lacks_details(file):
+            try:
+                with waiting.waiting_for_store(RemoteAccess(file.fs)):
+                    remote_netcdf.load_details(file)
+            except OSError as error:
+                raise StoreFailed(error) from error
+
     def prepare_file(self, manager: object) -> None:
         """Precedes the parsing of a remote netCDF4 file, given xarray's manager of it."""
         if remote_netcdf.lacks_head(manager):
@@ -119,7 +128,11 @@ class Fetcher:
             self._uploads.popleft()
         _note_access(chunk, writes=True)
         with waiting.requesting():
-            upload = limited(lambda: _upload(store, key, data), store, chunk.nbytes)
+            send = functools.partial(_upload, store, key, data)
+            # In a worker process, `set` applies the limit itself, and only after a journal has recorded the write.
+            # That may wait for requests of the journal, which count toward the same limit.
+            has_hook = data is not None and task_context.process_slot is not None
+            upload = send() if has_hook else limited(send, store, chunk.nbytes)
             self._uploads.append(_Request(chunk, asyncio.run_coroutine_threadsafe(upload, _zarr_loop())))
 
     def flush(self) -> None:

@@ -168,8 +168,10 @@ class Turns:
     def cancel(self, number: int, interrupt: Callable[[], None]) -> None:
         """`interrupt` raises an exception in the task's thread, which must not be halfway through a change here."""
         with self._lock:
-            interrupt()
             task = self._find(number)
+            # A file that is closed after an exception uploads what it has so far. So a writer fails in `resume`.
+            if task is None or not _is_writing(task):
+                interrupt()
             if task is not None:
                 task.cancelled_at = time.monotonic()
                 if task is not self._computing:
@@ -271,6 +273,10 @@ def _wait_for_turn(task: Task) -> None:
     task.has_turn.wait()
     if task.cancelled_at is not None:
         raise FutureCancelledError
+
+
+def _is_writing(task: Task) -> bool:
+    return task.state is State.WAITING and task.access is not None and task.access.writes
 
 
 def _conflicts(task: Task, access: RemoteAccess) -> bool:

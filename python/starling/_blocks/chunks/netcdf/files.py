@@ -60,6 +60,7 @@ def open_file(manager: object) -> Iterator[OpenFile]:
     elif is_remote(manager):
         _require_repeatable(source)
         with task_fetcher() as fetcher:
+            fetcher.identify_file(source)
             remote = RemoteObject(fetcher, source, "")
             yield OpenFile(remote, "a remote file", _remote_version(source) or weakref.ref(manager), manager, source)
     else:
