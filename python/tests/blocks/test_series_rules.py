@@ -177,7 +177,7 @@ def test_coarsened_blocks_are_at_least_as_exact_as_dasks():
 def test_powers_rounding_and_casts_to_integers_keep_their_bits():
     def case(rng):
         block = random_block(rng, random_shape(rng), pick(rng, NUMBERS), specials=rng.random() < 0.3)
-        check_exact(np.round, block, decimals=pick(rng, [0, 0, 1]))
+        check_exact(np.round, block, decimals=pick(rng, [0, 0, 1, 0.0]))
         options = {"enforce_dtype": np.dtype(pick(rng, NUMBERS)), "enforce_dtype_function": operator.sub}
         check_exact(core._enforce_dtype, block, np.float64(0.1), **options)
         cast = functools.partial(chunk.astype, astype_dtype=pick(rng, REAL_DTYPES))

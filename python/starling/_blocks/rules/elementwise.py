@@ -74,6 +74,7 @@ class _UfuncProbe(np.ndarray[Any, Any]):
 
 
 def round_to_whole(_: Original, block: object, decimals: int = 0) -> Block:
+    require(isinstance(decimals, (int, np.integer)), "NumPy refuses the number of decimals")
     require(decimals == 0 and as_block(block).dtype.kind == "f", "it does not round floats to whole numbers")
     return steps.apply(np.rint, block)
 
