@@ -3,7 +3,6 @@
 import collections
 import os
 import random
-import time
 
 import dask
 import dask.array as da
@@ -11,7 +10,7 @@ import numpy as np
 import pytest
 from block_runs import ANY_SIZE, get, load_kernels, rewrite
 
-from starling import futures_of, get_task_stream, wait
+from starling import futures_of, wait
 from starling._blocks import settings
 from starling._blocks.batches.running import run_batch
 from starling._dask_compat import lazy_lowering
@@ -59,7 +58,7 @@ def test_a_reduction_and_a_gather_of_small_blocks_take_few_tasks():
     assert count_tasks(get.last) < 100
 
 
-def test_each_call_has_its_own_block_arguments_and_result():
+def test_each_call_has_its_own_block_arguments_and_result(client):
     def careless(block, seen, block_info=None):
         seen.append(block_info[0]["chunk-location"][0])
         BUFFER[...] = block + sum(seen)
@@ -68,34 +67,9 @@ def test_each_call_has_its_own_block_arguments_and_result():
 
     x = rows() * 2
     changed = x.map_blocks(careless, seen=[], meta=META)
-    result = da.concatenate([x + 1, changed, x - 1], axis=1).compute(scheduler=get)
+    result = da.concatenate([x + 1, changed, x - 1], axis=1).compute(scheduler=client)
     doubled = VALUES * 2
     np.testing.assert_array_equal(result, np.hstack([doubled + 1, doubled + np.arange(1024)[:, None], doubled - 1]))
-    assert count_tasks(get.last) < 512
-
-
-def test_a_function_may_fill_one_buffer_again():
-    result = rows().map_blocks(into_buffer, meta=META).compute(scheduler=get)
-    np.testing.assert_array_equal(result, VALUES)
-    assert count_tasks(get.last) < 256
-
-
-def into_buffer(block):
-    BUFFER[...] = block
-    return BUFFER
-
-
-def test_unknown_functions_keep_their_parallelism():
-    def count_calls(array):
-        return [sum(not recipe.is_known for recipe, *_ in steps) for steps in batches_of(plan(array))]
-
-    assert 4 <= max(count_calls(rows().map_blocks(spoil, meta=META).sum(0))) <= 8
-    assert max(count_calls(rows()[:100].map_blocks(spoil, meta=META).sum(0) + rows().sum(0))) <= 1
-    # Each round has only 4 blocks that can run at the same time.
-    x = rows()[:4]
-    for _ in range(70):
-        x = (x - x.mean(0)).map_blocks(spoil, meta=META)
-    assert max(count_calls(x), default=0) <= 1
 
 
 def test_large_blocks_and_the_sources_of_users_stay_apart():
@@ -162,12 +136,10 @@ def test_an_error_reaches_only_the_futures_that_need_its_block(client, tmp_path)
     assert [future.key[1] for future in futures if future.status == "error"] == [3]
 
 
-def test_each_step_has_the_whole_time_limit(client):
-    def wait_in_first(block, block_id=None):
-        time.sleep(1 if block_id[0] < 8 else 0)
-        return block
-
-    x = da.ones(8 * 32 * max(os.cpu_count(), sum(client.nthreads().values()), 4), chunks=1)
-    with get_task_stream(client) as stream:
-        assert x.map_blocks(wait_in_first, meta=x._meta).compute(scheduler=client, task_timeout=7).sum() == len(x)
-    assert len(stream.data) < len(x) / 7
+def test_an_unknown_function_shares_no_batch():
+    """A crash repeats all the steps of a task, also without `retries`."""
+    batches = batches_of(plan(rows().map_blocks(spoil, meta=META).sum(0) + rows().sum(0)))
+    shared = [steps for steps in batches if len(steps) > 1]
+    assert shared
+    for steps in shared:
+        assert all(recipe.is_known for recipe, *_ in steps)

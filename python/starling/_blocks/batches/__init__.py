@@ -1,1 +1,1 @@
-"""Runs neighboring small tasks as one, whichever functions they call."""
+"""Runs neighboring small tasks of known functions as one."""

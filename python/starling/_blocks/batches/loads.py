@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import math
 from collections import Counter
 from collections.abc import Callable
 from typing import Final
@@ -25,11 +24,6 @@ _STEPS_MAX: Final = 128
 _TRIVIAL_BYTES_MAX: Final = 128 * 1024
 """A known function of such blocks takes no longer than the scheduling of a task, so no parallelism is lost."""
 _BATCHES_PER_THREAD_MIN: Final = 4
-_UNKNOWN_BATCHES_PER_THREAD_MIN: Final = 32
-"""An unknown function may take any time. The last batch then leaves the other threads idle for 3% of the layer's."""
-_UNKNOWN_STEPS_MAX: Final = 8
-_UNKNOWN_BYTES_MAX: Final = 512 * 1024
-"""Its inputs and its result are copied."""
 _BYTES_PER_ELEMENT: Final = 4
 _LOAD_MAX: Final = 0.5
 
@@ -47,8 +41,6 @@ class Loads:
         self._labels = {layer: key_split(layer) for layer in set(table.layers)}
         # flox has a layer for each cohort. The layers of a loop have one label too, but do not run at the same time.
         self._label_widths = Counter(zip(map(self._labels.__getitem__, table.layers), self._depths, strict=True))
-        # Of the layers with one label, only one may have a slow function.
-        self._form_widths = Counter(zip(table.forms, self._depths, strict=True))
         # Each entry keeps its source alive, so that the id stays its own.
         self._local_sources: dict[int, tuple[bool, object]] = {}
 
@@ -64,7 +56,8 @@ class Loads:
         loads = {}
         for task in filter(may_join.tolist().__getitem__, table.traverse().order):
             form = table.forms[task]
-            if form is not None and self._sizes.of_result(task) <= SMALL_BYTES_MAX:
+            # An unknown function may write, so the crash or retry of another block must not repeat it.
+            if form is not None and form.code.is_known and self._sizes.of_result(task) <= SMALL_BYTES_MAX:
                 load = self._load_of(task, form)
                 if load <= _LOAD_MAX and self.can_be_step(task):
                     loads[task] = load
@@ -90,12 +83,6 @@ class Loads:
         input_sizes = list(map(self._sizes.of_result, self._table.inputs[task]))
         nbytes = max(self._sizes.peak_of(task), form.read_elements * _BYTES_PER_ELEMENT)
         largest = max([nbytes, *input_sizes])
-        if not code.is_known:
-            # The retry of another block must not repeat it.
-            if self._graph.has_retries or largest > _UNKNOWN_BYTES_MAX:
-                return math.inf
-            width = self._form_widths[form, self._depths[task]]
-            return max(1 / _UNKNOWN_STEPS_MAX, _UNKNOWN_BATCHES_PER_THREAD_MIN * self._count_threads() / width)
         # The other known functions mostly select, and touch no more than they return.
         if code.is_worthwhile:
             nbytes = max(nbytes, sum(input_sizes))

@@ -40,8 +40,8 @@ def run_batch(steps: Sequence[Step], picks: Sequence[tuple[int, int]], outputs: 
     The registers are the inputs, the picks, and then the result of each step.
     """
     registers = [*inputs, *(inputs[source][item] for source, item in picks)]
-    # The inputs of a single step are its own already, and may be large.
-    first_shared = len(inputs) if len(steps) == 1 else 0
+    # An unknown function is the only step of its batch, so the inputs are its own. Picks may share their memory.
+    first_shared = len(inputs)
     last_uses: dict[int, int] = {}
     for position, (_, sources, _, _) in enumerate(steps):
         last_uses.update(dict.fromkeys(sources, position))
@@ -64,8 +64,8 @@ def run_batch(steps: Sequence[Step], picks: Sequence[tuple[int, int]], outputs: 
             task_keys.steps_by_thread.pop(thread, None)
         if position == len(steps) - 1 and len(outputs) == 1:
             return result
-        # An unknown function may return a buffer that it fills again. The layout of an array decides the order of sums.
-        is_settled = recipe.is_known and type(result) is np.ndarray and result.flags.forc
+        # The layout of an array decides the order of sums.
+        is_settled = type(result) is np.ndarray and result.flags.forc
         registers.append(result if is_settled else _copy(result))
     return tuple([registers[output] for output in outputs])
 
