@@ -14,7 +14,9 @@ import sys
 import tempfile
 import time
 import warnings
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any, TypeVar
 
 import psutil
 
@@ -23,8 +25,12 @@ from slow_store import CREDENTIAL, SlowStore
 
 SYSTEMS = ("starling", "dask", "threads")
 
+Answer = TypeVar("Answer")
+Results = dict[str, dict[str, float]]
+"""The seconds and the answer of each job."""
 
-def main():
+
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("jobs", nargs="*", help="functions of store_jobs.py; by default all")
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS)
@@ -34,7 +40,8 @@ def main():
     options = parser.parse_args()
     warnings.simplefilter("ignore")
     if options.child:
-        run_jobs(*options.child, options.jobs)
+        system, url, folder = options.child
+        run_jobs(system, url, folder, options.jobs)
         return
     from store_data import write_bucket
 
@@ -46,7 +53,7 @@ def main():
     compare(results)
 
 
-def run_system(system, store, jobs):
+def run_system(system: str, store: SlowStore, jobs: list[str]) -> Results:
     """In a process of its own, which has no way to a real store."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
     environment.update(
@@ -63,11 +70,12 @@ def run_system(system, store, jobs):
     print(f"\n{system:14} seconds    CPU  opening  cluster MB", flush=True)
     command = [sys.executable, __file__, *jobs, "--child", system, store.url, store.folder]
     subprocess.run(command, env=environment, check=True)
-    return json.loads((store.folder / "results.json").read_text())
+    return dict(json.loads((store.folder / "results.json").read_text()))
 
 
-def run_jobs(system, url, folder, names):
+def run_jobs(system: str, url: str, folder: str, names: list[str]) -> None:
     import numpy as np
+
     from store_jobs import JOBS, Bucket
 
     if unknown := set(names) - set(JOBS):
@@ -84,37 +92,37 @@ def run_jobs(system, url, folder, names):
     Path(folder, "results.json").write_text(json.dumps(results))
 
 
-def start(system):
+def start(system: str) -> Any:
     if system == "threads":
         return importlib.import_module("dask").config.set(scheduler="threads", num_workers=8)
     package, threads = ("distributed", 4) if system == "dask" else ("starling", 1)
     return importlib.import_module(package).Client(n_workers=2, threads_per_worker=threads, dashboard_address=None)
 
 
-def measure(function, *args):
+def measure(function: Callable[..., Answer], *args: object) -> tuple[Answer, float, float]:
     cpu_before = total_cpu_seconds()
     started_at = time.perf_counter()
     result = function(*args)
     return result, time.perf_counter() - started_at, total_cpu_seconds() - cpu_before
 
 
-def total_cpu_seconds():
+def total_cpu_seconds() -> float:
     return time.process_time() + sum_over_cluster(lambda process: sum(process.cpu_times()[:4]))
 
 
-def cluster_mb():
+def cluster_mb() -> float:
     return sum_over_cluster(lambda process: process.memory_full_info().pss) / 1e6
 
 
-def sum_over_cluster(figure):
-    total = 0
+def sum_over_cluster(figure: Callable[[psutil.Process], float]) -> float:
+    total = 0.0
     for process in psutil.Process().children(recursive=True):
         with contextlib.suppress(psutil.NoSuchProcess):
             total += figure(process)
     return total
 
 
-def compare(results):
+def compare(results: dict[str, Results]) -> None:
     (first, ours), *others = results.items()
     for system, theirs in others:
         for name in ours:

@@ -1,6 +1,7 @@
 """Writes the bucket of the jobs. Its objects are hard links to a few files, so 2 GB take 50 MB of disk."""
 
 import os
+from pathlib import Path
 
 import numpy as np
 import pandas as pd
@@ -15,7 +16,7 @@ DAYS_PER_FILE = 15
 FILE_COUNTS = {"nc": 18, "tif": 24, "parquet": 60, "csv": 60}
 
 
-def write_bucket(bucket):
+def write_bucket(bucket: Path) -> None:
     random = np.random.default_rng(1)
     rain = random.gamma(2, 3, (DAYS_PER_FILE, *MAP_SHAPE)).astype("f2").astype("f4")
     _write_zarr(bucket / "daily", rain[:1], objects=480, chunk_days=1)
@@ -39,7 +40,7 @@ def write_bucket(bucket):
             os.link(first[extension], first[extension].with_stem(str(number)))
 
 
-def _write_zarr(path, values, objects, chunk_days):
+def _write_zarr(path: Path, values: np.ndarray, objects: int, chunk_days: int) -> None:
     """Each stored object has these values."""
     array = zarr.create_group(path).create_array(
         "rain",
