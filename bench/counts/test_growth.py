@@ -14,6 +14,7 @@ from starling import Client
 from starling._blocks import settings
 from starling._dask_compat import lazy_lowering
 from starling._graph import pipeline, templates
+from starling._graph.target import Target
 
 SIZES = (80, 240)
 
@@ -41,16 +42,16 @@ def discard_steps(_graph: object, _target: object, steps: Iterable[object]) -> N
     raise Planned
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="module")  # type: ignore[untyped-decorator]
 def client() -> Iterator[Client]:
     with Client(n_workers=1, threads_per_worker=1, host="127.0.0.1", dashboard_address=None) as client:
         yield client
 
 
-@pytest.mark.parametrize("shape", SHAPES)
+@pytest.mark.parametrize("shape", SHAPES)  # type: ignore[untyped-decorator]
 def test_planning_is_linear(client: Client, shape: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pipeline, "submit_steps", discard_steps)
-    monkeypatch.setattr(pipeline.Target, "expected_threads", lambda _: 1)
+    monkeypatch.setattr(Target, "expected_threads", lambda _: 1)
     # Graphs of the sizes from which these apply would take minutes to trace.
     monkeypatch.setattr(lazy_lowering, "_BLOCKS_MIN", 1)
     monkeypatch.setattr(templates, "_WIDTH_MIN", 1)
@@ -86,7 +87,7 @@ def search_for_each(items: list[int]) -> None:
                 break
 
 
-@pytest.mark.parametrize(("function", "unit"), [(copy_for_each, "bytes"), (search_for_each, "lines")])
+@pytest.mark.parametrize(("function", "unit"), [(copy_for_each, "bytes"), (search_for_each, "lines")])  # type: ignore[untyped-decorator]
 def test_quadratic_work_is_found(function: Callable[[list[int]], None], unit: str) -> None:
     def measure(size: int) -> Work:
         return count_work(lambda: function(list(range(size))), size, __name__)
