@@ -24,6 +24,7 @@ from starling._blocks.rules.partials import COMPOSED, reduces_concatenation
 from starling._blocks.rules.storage import Encoded, split_decoders
 from starling._dask_compat.block_functions import is_toolz
 from starling._dask_compat.known_functions import Access, KnownFunction, Role, Rule, record_of, unwrap
+from starling._protocol import main_thread
 from starling.errors import FutureCancelledError, NativeError
 
 NO_RULE: Final = "it has no native form"
@@ -85,7 +86,7 @@ class Dispatcher:
 
     def call_unknown(self, function: Original, args: Sequence[object], kwargs: Mapping[str, object]) -> object:
         """For a call that may do anything."""
-        result = self._call_original(function, args, kwargs)
+        result = self._call_original(main_thread.routed(function), args, kwargs)
         self._count(None, function, "declined", UNKNOWN_CALL)
         return result
 

@@ -238,7 +238,7 @@ class LoadedBundle:
 class Use:
     """Gives the current context the modules of a bundle, until :meth:`close`."""
 
-    __slots__ = ("_loaded", "_notify", "_sets_up", "_token")
+    __slots__ = ("_loaded", "_notify", "_outer", "_sets_up")
 
     def __init__(self, bundle: Bundle, notify: Notify, sets_up: bool = False) -> None:
         with _lock:
@@ -247,11 +247,13 @@ class Use:
                 self._loaded.follow_set_ups()
             self._loaded.acquire()
         self._notify, self._sets_up = notify, sets_up
-        self._token = bundle_format.running.set(bundle)
+        # A token would not do: a task may begin a use on the main thread, and close it on its own.
+        self._outer = bundle_format.running.get()
+        bundle_format.running.set(bundle)
 
     def close(self) -> None:
         loaded = self._loaded
-        bundle_format.running.reset(self._token)
+        bundle_format.running.set(self._outer)
         if self._sets_up:
             loaded.add_set_up(None)
         loaded.release()

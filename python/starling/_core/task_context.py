@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
-import threading
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from starling._core import thread_context
+from starling._protocol import main_thread
 
 if TYPE_CHECKING:
     from starling._worker.slot import Slot, Worker
@@ -39,14 +39,14 @@ def current_slot() -> Slot | None:
 
 def note_client_use() -> None:
     """Adds the task on this thread, if any, to `client_threads`."""
-    if (thread := threading.get_ident()) in functions_by_thread:
+    if (thread := main_thread.task_thread()) in functions_by_thread:
         client_threads.add(thread)
 
 
 @contextlib.contextmanager
 def ignoring_client_use() -> Iterator[None]:
     """For code that only asks whether there is a client."""
-    has_used = (thread := threading.get_ident()) in client_threads
+    has_used = (thread := main_thread.task_thread()) in client_threads
     try:
         yield
     finally:

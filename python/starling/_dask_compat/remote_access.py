@@ -74,6 +74,14 @@ def array_at(store: Any, key: str) -> str | None:
     return _CHUNK_POSITION.sub("", f"{root.rstrip('/')}/{key}")
 
 
+def remote_array_of(array: object) -> str | None:
+    """Like :func:`array_at`, for the source or the target of a task."""
+    backend = _backend_of(array)
+    if class_name(backend) != "zarr.Array" or not is_remote(backend.store):
+        return None
+    return array_at(backend.store, backend.path)
+
+
 def _read_block(a: Any, b: object, asarray: bool = True, lock: object = None) -> RemoteAccess | None:
     backend = _backend_of(a)
     name = class_name(backend)

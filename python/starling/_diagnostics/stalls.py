@@ -19,7 +19,7 @@ from starling._core.rpc_request import RpcRequest
 from starling._core.session import Session
 from starling._core.task import PENDING
 from starling._core.task_context import functions_by_thread
-from starling._protocol import error_format, event_format, task_keys
+from starling._protocol import error_format, event_format, main_thread, task_keys
 
 if TYPE_CHECKING:
     from starling.cluster import Cluster
@@ -144,7 +144,8 @@ class _Watcher:
 
         The cluster cannot tell a blocked task from a seceded one. A process can, for its own tasks.
         """
-        if count == sum(thread in self._session._awaited for thread in list(functions_by_thread)):
+        threads = map(main_thread.executing_thread, list(functions_by_thread))
+        if count == sum(thread in self._session._awaited for thread in threads):
             return "all tasks that have begun are waiting", _LIKELY_SECONDS
         return "all tasks that have begun are waiting or have seceded", _POSSIBLE_SECONDS
 

@@ -26,7 +26,7 @@ from typing import Any, Final
 from starling._core import event_loop, open_clients, task_context
 from starling._core.durations import seconds
 from starling._core.task_context import functions_by_thread
-from starling._protocol import task_keys
+from starling._protocol import main_thread, task_keys
 
 LINUX: Final = sys.platform == "linux"
 MACOS: Final = sys.platform == "darwin"
@@ -39,7 +39,7 @@ class _ThreadState(threading.local):
     @property
     def execution_state(self) -> dict[str, Any]:
         """Exists only on the thread of a task."""
-        if threading.get_ident() not in functions_by_thread:
+        if main_thread.task_thread() not in functions_by_thread:
             raise AttributeError("no task runs on this thread, so it has no execution_state")
         return {"worker": task_context.get_worker()}
 
@@ -49,7 +49,7 @@ class _ThreadState(threading.local):
 
     def __getattr__(self, name: str) -> Any:
         """`key` exists only on the thread of a task."""
-        if name == "key" and (key := task_keys.running_keys(threading.get_ident())[1]) is not None:
+        if name == "key" and (key := task_keys.running_keys(main_thread.task_thread())[1]) is not None:
             return key
         raise AttributeError(f"thread_state has no attribute {name!r} on this thread")
 

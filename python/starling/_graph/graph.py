@@ -100,6 +100,8 @@ class TaskGraph:
     """The requested keys with aliases resolved. The cluster reports completion only for these. Set by `cull_tasks`."""
     actors: set[Key] = dataclasses.field(default_factory=set)
     """The tasks that construct actors. Set by `cull_tasks`."""
+    keeps_slots: bool = False
+    """True if no task may give up its slot while it waits for a store. Set by `find_updates_in_place`."""
     checkpoints: set[Key] = dataclasses.field(default_factory=set)
     """The tasks that stay unfused, so that their results can be saved. Set by the `saver`."""
     whole_outputs: set[Key] = dataclasses.field(default_factory=set)

@@ -25,6 +25,7 @@ class OptionEncoder:
 
     def __init__(self, graph: TaskGraph) -> None:
         self._common = {name: graph.options[name] for name in TASK_OPTIONS if graph.options.get(name) is not None}
+        self._common["keeps_slot"] = graph.keeps_slots
         self._by_key: dict[Key, dict[str, Any]] = {}
         for name in TASK_OPTIONS:
             for key, value in (graph.annotations.get(name) or {}).items():
@@ -65,6 +66,7 @@ def _encode(options: Mapping[str, Any], label: str, is_speculative: bool, part: 
         sets=part and part[3:],
     )
     counts_steps = bool(options.get("retries") or options.get("task_timeout"))
+    keeps_slot = bool(options.get("keeps_slot"))
     if is_speculative or options.get("speculative") is False:
-        return FlaggedOptions(encoded, label, counts_steps, is_speculative)
-    return FlaggedOptions(encoded, label, counts_steps, None) if counts_steps else encoded
+        return FlaggedOptions(encoded, label, counts_steps, is_speculative, keeps_slot)
+    return FlaggedOptions(encoded, label, counts_steps, None, keeps_slot) if counts_steps or keeps_slot else encoded

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from typing import NamedTuple, TypeAlias
 
@@ -31,10 +32,18 @@ class FeaturePasses(NamedTuple):
     after_splitting: tuple[Pass, ...] = ()
 
 
+def find_updates_in_place(graph: TaskGraph, target: Target) -> None:
+    if "zarr" in sys.modules:
+        from starling._graph.in_place import updates_remote_array
+
+        graph.keeps_slots = updates_remote_array(graph)
+
+
 def all_passes(graph: TaskGraph, added: FeaturePasses) -> tuple[Pass, ...]:
     return (
         look_up_futures,
         cull_tasks,
+        find_updates_in_place,
         graph.saver.mark_checkpoints,
         *added.before_splitting,
         split_outputs,

@@ -6,11 +6,11 @@ from __future__ import annotations
 import itertools
 import pickle
 import sys
-import threading
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from starling._protocol import array_pickles, call_format, custom_serializers, fresh_lists, serialization, task_keys
+from starling._protocol.main_thread import on_main, routed, task_thread
 from starling._protocol.wire import Buffer
 
 _SMALL_BYTES_MAX: Final = 4096
@@ -55,7 +55,7 @@ class FusedSteps:
 
     def __call__(self, values: dict[Any, Any]) -> Any:
         outputs: dict[Any, Any] = {}
-        thread, report_step = threading.get_ident(), task_keys.step_reporter()
+        thread, report_step = task_thread(), task_keys.step_reporter()
         for step in self._steps:
             if report_step:
                 report_step()
@@ -63,7 +63,7 @@ class FusedSteps:
                 values.update(_take(outputs, step.sources))
             task_keys.steps_by_thread[thread] = step.key
             try:
-                outputs[step.key] = serialization.loads(step.pieces)[0](values)
+                outputs[step.key] = routed(_load(step.pieces))(values)
             finally:
                 task_keys.steps_by_thread.pop(thread, None)
             values.clear()
@@ -82,12 +82,12 @@ def run_template(
     the rest of its key and the variables of each program, or a list of the pieces of such a tuple's pickle.
     """
     outputs: dict[int, Any] = {}
-    thread, step_keys = threading.get_ident(), task_keys.steps_by_thread if len(steps) > 1 else {}
+    thread, step_keys = task_thread(), task_keys.steps_by_thread if len(steps) > 1 else {}
     report_step = len(steps) > 1 and task_keys.step_reporter()
     for number, ((name, sources, programs), argument) in enumerate(zip(steps, arguments, strict=True)):
         if report_step:
             report_step()
-        index, *variables = serialization.loads(argument)[0] if type(argument) is list else argument
+        index, *variables = _load(argument) if type(argument) is list else argument
         if sources is not None:
             inputs = [outputs[source] for source in sources]
             for source in sources:
@@ -122,7 +122,7 @@ def run_branches(steps: Sequence[tuple[Any, ...]], input_count: int, key: Any, *
     inputs, followed by the literals of each step."""
     outputs = dict(enumerate(values[:input_count]))
     literals = iter(values[input_count:])
-    thread = threading.get_ident()
+    thread = task_thread()
     report_step = task_keys.step_reporter()
     task_keys.steps_by_thread[thread] = key
     try:
@@ -148,18 +148,22 @@ def _take_for_branch(outputs: dict[int, Any], step: BranchStep) -> list[Any]:
 def run_calls(program: Program, variables: Sequence[Any], values: list[Any]) -> Any:
     """Takes the inputs out of `values`, so that each is freed after its last use."""
     pieces, initial, calls, result = program
-    literals = serialization.loads([pieces[0], *map(bytearray, pieces[1:])])[0] if pieces else ()
+    literals = _load([pieces[0], *map(bytearray, pieces[1:])]) if pieces else ()
     registers = [*values, *variables, *literals, *initial]
     values.clear()
     get = registers.__getitem__
     for output, function, args, kwargs, released in calls:
         if kwargs:
-            registers[output] = registers[function](*map(get, args), **{name: get(at) for name, at in kwargs})
+            registers[output] = routed(registers[function])(*map(get, args), **{name: get(at) for name, at in kwargs})
         else:
-            registers[output] = registers[function](*map(get, args))
+            registers[output] = routed(registers[function])(*map(get, args))
         for at in released:
             registers[at] = None
     return registers[result]
+
+
+def _load(pieces: Sequence[Buffer]) -> Any:
+    return on_main(serialization.loads)(pieces)[0]
 
 
 def _take(outputs: dict[Any, Any], sources: Mapping[Any, Any]) -> dict[Any, Any]:
@@ -178,12 +182,12 @@ def _isolate(outputs: dict[Any, Any], key: Any) -> None:
         outputs[key] = copy
         return
     try:
-        pieces = call_format.pickle_result(outputs[key])
+        pieces = on_main(call_format.pickle_result)(outputs[key])
     except TypeError:
         # Unfused tasks also pass an unpicklable result by reference.
         return
     del outputs[key]
-    outputs[key] = serialization.loads([pieces[0], *map(_exclusive, pieces[1:])])
+    outputs[key] = on_main(serialization.loads)([pieces[0], *map(_exclusive, pieces[1:])])
 
 
 def _copy_small(value: Any) -> Any:

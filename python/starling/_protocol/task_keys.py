@@ -22,13 +22,12 @@ import numbers
 import pickle
 import re
 import struct
-import threading
 import zlib
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from starling._protocol import wire
+from starling._protocol import main_thread, wire
 from starling._protocol.wire import Buffer, Received, Value
 
 HIDDEN: Final = "starling.versions"
@@ -63,13 +62,18 @@ class FlaggedOptions(bytes):
     and flags that never equal pickle's STOP."""
 
     suffix: bytes
+    keeps_slot: bool
+    """It becomes an option in the trailer only, where earlier releases ignore it."""
 
-    def __new__(cls, encoded: bytes, label: str, counts_steps: bool, is_speculative: bool | None) -> FlaggedOptions:
+    def __new__(
+        cls, encoded: bytes, label: str, counts_steps: bool, is_speculative: bool | None, keeps_slot: bool = False
+    ) -> FlaggedOptions:
         """With `None` the task gets no copy, and with false neither do its requests."""
         options = super().__new__(cls, encoded)
         flags = counts_steps * _COUNTS_STEPS | bool(is_speculative) * _IS_SPECULATIVE
         checksum = _NO_COPIES if is_speculative is False else zlib.crc32(label.encode(errors="replace"))
         options.suffix = _SUFFIX.pack(checksum, flags)
+        options.keeps_slot = keeps_slot
         return options
 
 
@@ -87,7 +91,10 @@ class TaskKeys:
 def with_key(pieces: list[Buffer], key: Any, options: bytes, is_observed: bool) -> list[Buffer]:
     """Adds the trailer to the buffers of a call."""
     if type(options) is FlaggedOptions or _RESTRICTIONS.search(options):
-        body = _dumps(key, bytes(options) if _RESTRICTIONS.search(options) else b"") + getattr(options, "suffix", b"")
+        restrictions = bytes(options) if _RESTRICTIONS.search(options) else b""
+        if type(options) is FlaggedOptions and options.keeps_slot:
+            restrictions = b'{"keeps_slot":true' + (b"," + restrictions[1:] if restrictions else b"}")
+        body = _dumps(key, restrictions) + getattr(options, "suffix", b"")
         marker = b"t" if b'"timeout_ms":' in options else b"p"
     elif type(key) is str and key.isascii():
         body, marker = key.encode(), b"s"
@@ -157,7 +164,7 @@ def key_and_options(call: Received) -> tuple[Any, bytes]:
 
 def step_reporter() -> Callable[[], None] | None:
     """What the task on this thread calls before each step, if these have a timeout or retries."""
-    if (entry := calls_by_thread.get(threading.get_ident())) is None:
+    if (entry := calls_by_thread.get(main_thread.task_thread())) is None:
         return None
     body, marker = _trailer_of(entry[0])
     return report_step if marker in (b"p", b"t") and body[-1] & ~_IS_SPECULATIVE == _COUNTS_STEPS else None

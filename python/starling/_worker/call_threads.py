@@ -14,8 +14,11 @@ from starling._worker.prefetch import Call
 
 _IDLE_SECONDS_MAX: Final = 5.0
 """Libraries keep connections for each thread, so an idle one is worth keeping for a while."""
+_RESERVED_CALLS: Final = 256
+"""Borrowing the main thread costs so many tasks about as much as one wait that does not overlap."""
 
-_Inbox: TypeAlias = "queue.SimpleQueue[Call | None]"
+_Work: TypeAlias = Call | Callable[[], None]
+_Inbox: TypeAlias = "queue.SimpleQueue[_Work | None]"
 """It has at most one call. `None` ends the main thread."""
 
 
@@ -28,11 +31,26 @@ class CallThreads:
         self._main_inbox: _Inbox = queue.SimpleQueue()
         self._inboxes = {threading.main_thread(): self._main_inbox}
         self._idle: list[_Inbox] = []
+        self._reserved_calls: int | None = None
+
+    def reserve_main_thread(self) -> None:
+        """The next calls go to other threads, which borrow the main thread."""
+        with self._lock:
+            self._reserved_calls = _RESERVED_CALLS
+
+    def offer_to_main_thread(self, function: Callable[[], None]) -> bool:
+        """False if that thread is busy."""
+        with self._lock:
+            if self._main_inbox not in self._idle:
+                return False
+            self._idle.remove(self._main_inbox)
+            self._main_inbox.put(function)
+            return True
 
     def submit(self, call: Call) -> None:
         with self._lock:
-            if self._idle:
-                inbox = self._main_inbox if self._main_inbox in self._idle else self._idle[-1]
+            inbox = self._choose_idle()
+            if inbox is not None:
                 self._idle.remove(inbox)
             else:
                 inbox = queue.SimpleQueue()
@@ -40,6 +58,15 @@ class CallThreads:
                 self._inboxes[thread] = inbox
                 thread.start()
             inbox.put(call)
+
+    def _choose_idle(self) -> _Inbox | None:
+        if self._reserved_calls:
+            self._reserved_calls -= 1
+        elif len(self._idle) == len(self._inboxes):
+            self._reserved_calls = None
+        if self._reserved_calls is None and self._main_inbox in self._idle:
+            return self._main_inbox
+        return next((inbox for inbox in reversed(self._idle) if inbox is not self._main_inbox), None)
 
     def mark_idle(self) -> None:
         """A thread calls this before it reports its task's outcome, which the next call may follow at once."""
@@ -63,11 +90,14 @@ class CallThreads:
                 call = self._next_call(inbox)
                 if call is None:
                     return
-                self._run(call)
+                if callable(call):
+                    call()
+                else:
+                    self._run(call)
                 # It may hold shared memory.
                 del call
 
-    def _next_call(self, inbox: _Inbox) -> Call | None:
+    def _next_call(self, inbox: _Inbox) -> _Work | None:
         with contextlib.suppress(queue.Empty):
             return inbox.get(timeout=heap.IDLE_SECONDS)
         if inbox is self._main_inbox or self._idle[-1:] == [inbox]:

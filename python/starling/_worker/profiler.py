@@ -20,7 +20,7 @@ from collections.abc import Callable, Mapping
 from types import FrameType
 from typing import Any, Final, TypeAlias
 
-from starling._protocol import call_format, wire
+from starling._protocol import call_format, main_thread, wire
 from starling._protocol.wire import Connection
 from starling._worker import stack_history
 
@@ -75,7 +75,7 @@ def _sample_once(functions: RunningFunctions, stacks: Stacks) -> None:
     frames = sys._current_frames()
     for thread, function in functions.items():
         name = call_format.name_of(function)
-        stack = (name, _frame_names(frames.get(thread)))
+        stack = (name, _frame_names(frames.get(main_thread.executing_thread(thread))))
         if len(stacks) >= _STACKS_MAX and stack not in stacks:
             stack = (name, ())
         stacks[stack] += 1

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from starling._dask_compat.private_members import numpy_c_api
-from starling._protocol import array_pickles, oom, wire
+from starling._protocol import array_pickles, main_thread, oom, wire
 from starling._protocol.wire import Buffer
 from starling._worker import heap
 
@@ -133,6 +133,9 @@ class _Handler:
         """Activates the handler on this thread, unless a task has installed its own."""
         if self._get() is self._default:
             self._set(self._capsule)
+            # The user's functions allocate there.
+            if main_thread.router is not None:
+                main_thread.on_main(self.install)()
 
 
 shared_arrays: Final = SharedArrays()

@@ -34,6 +34,7 @@ from starling._protocol import (
     call_format,
     fresh_lists,
     full_collections,
+    main_thread,
     pinned_results,
     task_keys,
     wire,
@@ -65,6 +66,7 @@ from starling.plugins._preload import Preload
 if TYPE_CHECKING:
     from starling._resume.recording import Recording
     from starling._worker.environment_processes import EnvironmentProcesses
+    from starling._worker.store_waits.lending import Lender
     from starling._worker.store_waits.turns import Turns
     from starling.client import Client
 _SLOT_FRAME_KINDS: Final = (wire.HELLO, wire.CANCEL, wire.INPUT, wire.INPUTS, wire.RUN, wire.INVOKE, wire.UNPIN)
@@ -90,6 +92,7 @@ class Slot:
         # Until a task uses a client, the main thread reads the connection itself, which saves a context switch per
         # task.
         self._threads: CallThreads | None = None
+        self._lender: Lender | None = None
         self._session: Session | None = None
         self._client: Client | None = None
         # The node queues the next tasks here while one is running. The shared memory arrives before the span pipe.
@@ -212,11 +215,18 @@ class Slot:
 
     def _interrupt(self, task: int) -> None:
         for thread, number in list(self._running.items()):
-            if number == task:
-                raised = ctypes.py_object(errors.FutureCancelledError)
-                ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), raised)
-                if self._client is not None:
-                    self._client._session.interrupt(thread)
+            if number != task:
+                continue
+            if self._lender is None:
+                self._raise_in(thread)
+            else:
+                self._lender.interrupt(thread, self._raise_in)
+
+    def _raise_in(self, thread: int) -> None:
+        raised = ctypes.py_object(errors.FutureCancelledError)
+        ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), raised)
+        if self._client is not None:
+            self._client._session.interrupt(thread)
 
     def _run(self, number: int, call: Received, inputs: list[Received]) -> tuple[bytes, int]:
         """Runs a task on this thread. Returns the completion frame and its descriptor."""
@@ -290,19 +300,29 @@ class Slot:
         since the next task may run in another."""
         if self.turns is None and "first_number" not in self._hello and len(self._running) == 1:
             turns = turns_class(self._report_store_wait, self.memory_share)
-            turns.begin(self._running[threading.get_ident()])
+            turns.begin(self._running[main_thread.task_thread()])
             self.turns = turns
         return self.turns
 
-    def _report_store_wait(self, kind: int, task: int) -> None:
-        heap.share_arenas()
+    def expect_store_waits(self) -> None:
+        """The next tasks get threads of their own to wait on, and borrow the main thread for the user's code."""
         with self._lock:
-            self._start_session()
+            if self._lender is None:
+                from starling._worker.store_waits.lending import Lender
+
+                heap.share_arenas()
+                self._start_session()
+                assert self._threads is not None
+                self._lender = main_thread.router = Lender(self._threads, _exit_child)
+            assert self._threads is not None
+            self._threads.reserve_main_thread()
+
+    def _report_store_wait(self, kind: int, task: int) -> None:
         self._connection.post(kind, task, flags=wire.FOR_STORE | wire.SECEDES | wire.NOT_FOR_TASKS)
 
     def traffic_reporter(self) -> Callable[[Mapping[str, float]], None] | None:
         """Reports counters for the job of the task on this thread. Any thread may call the result."""
-        task = self._running.get(threading.get_ident())
+        task = self._running.get(main_thread.task_thread())
         if self._process_number is None or task is None:
             return None
         return functools.partial(events.current().report_store_traffic, self._process_number, task)
@@ -310,20 +330,20 @@ class Slot:
     def report_step(self) -> None:
         """See `task_keys.report_step`."""
         if self._hello.get("counts_steps") and not task_context.is_forked:
-            number = self._running[thread := threading.get_ident()]
+            number = self._running[thread := main_thread.task_thread()]
             last_number, last_step = self._steps.get(thread, (None, 0))
             _, step = self._steps[thread] = number, last_step + 1 if last_number == number else 0
             self._connection.write(wire.encode_frame(Frame(wire.STEP, 0, number, step.to_bytes(4, "little"), -1)), -1)
 
     def report_native_calls(self, calls: Sequence[object]) -> None:
         """See `_blocks/counts.py`. A node before protocol 13 gives its processes no number, and takes no reports."""
-        task = self._running.get(threading.get_ident())
+        task = self._running.get(main_thread.task_thread())
         if self._process_number is not None and task is not None:
             events.current().report_native_calls(self._process_number, task, calls)
 
     def add_modules(self, bundle: bundle_format.Bundle) -> None:
         """Gives the task on this thread, if any, those modules of a bundle that it has in no version."""
-        if (thread := threading.get_ident()) in self._running:
+        if (thread := main_thread.task_thread()) in self._running:
             own = bundle_format.running.get() or bundle_format.Bundle(bundle.sender, {}, None)
             if not bundle.sources.keys() <= own.sources.keys():
                 merged = bundle_format.Bundle(own.sender, {**bundle.sources, **own.sources}, own.environment)
@@ -416,7 +436,7 @@ class Slot:
         for thread in task_context.paused_threads.copy():
             running.pop(thread, None)
         # Any other thread is attributed to the most recent task.
-        task = running.get(on_behalf_of.get(threading.get_ident())) or max(running.values(), default=None)
+        task = running.get(on_behalf_of.get(main_thread.task_thread())) or max(running.values(), default=None)
         if task is None:
             return None
         if self.turns is not None:
@@ -446,7 +466,7 @@ def _run(
 ) -> tuple[bytes, int]:
     """Runs a call on this thread. Returns the frame with its result, and the frame's descriptor."""
     try:
-        function, (args, kwargs) = call_format.load_call(call, inputs, input_cache.load)
+        function, (args, kwargs) = main_thread.on_main(call_format.load_call)(call, inputs, input_cache.load)
     except ModuleNotFoundError as error:
         advice = importer.MISSING_MODULE_ADVICE
         raise ModuleNotFoundError(f"{error}, which the task needs: {advice}", name=error.name) from None
@@ -462,11 +482,11 @@ def _run(
         full_collections.resume_if_due()
     functions_by_thread[thread] = function
     try:
-        result = function(*args, **kwargs)
+        result = main_thread.routed(function)(*args, **kwargs)
         if type(result) is types.CoroutineType:
             import asyncio
 
-            result = asyncio.run(result)
+            result = main_thread.on_main(asyncio.run)(result)
     except BaseException as error:
         if task_context.is_forked:
             _exit_child(error)
@@ -477,7 +497,7 @@ def _run(
     if type(result) is fresh_lists.Intermediate:
         result = result.pack()
     try:
-        pieces, flags = call_format.result_pieces(result)
+        pieces, flags = main_thread.on_main(call_format.result_pieces)(result)
     except TypeError as error:
         reason = f"the result of {call_format.name_of(function)}: {error}"
         if isinstance(result, call_format.Parts):

@@ -21,7 +21,7 @@ from types import FrameType
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from starling._core.task_context import functions_by_thread
-from starling._protocol import call_format, task_keys
+from starling._protocol import call_format, main_thread, task_keys
 from starling._settings.config import setting_without_import
 
 _TICK_SECONDS: Final = 0.01
@@ -33,7 +33,7 @@ _SAMPLES_MAX: Final = 20_000
 """The length of the history: about half an hour of one busy thread. Older samples are dropped."""
 _FRAMES_MAX: Final = 100
 """The maximum stack depth. Deeper stacks keep their outermost frames in a profile."""
-_TASK_RUNNER_MODULE: Final = "starling._worker.slot"
+_TASK_RUNNER_MODULES: Final = ("starling._worker.slot", "starling._worker.store_waits.lending")
 """The module that calls the functions of tasks."""
 _TOKEN: Final = re.compile("-[0-9a-f]{32}$")
 
@@ -111,7 +111,7 @@ def _running_tasks() -> Iterator[tuple[int, Any, Any, _Stack]]:
     for thread, function in list(functions_by_thread.items()):
         key, step = task_keys.running_keys(thread)
         if key is not None and key != task_keys.HIDDEN:
-            stack = _stack_of(sys._current_frames().get(thread))
+            stack = _stack_of(sys._current_frames().get(main_thread.executing_thread(thread)))
             # The task may have ended meanwhile. A function that is written in C has no frame.
             if functions_by_thread.get(thread) is function:
                 yield thread, key, step, stack or ((call_format.name_of(function), "<built-in>", 0, 0),)
@@ -124,7 +124,7 @@ def _stack_of(frame: FrameType | None) -> _Stack:
 
 def task_frames(frame: FrameType | None) -> Iterator[FrameType]:
     """The frames of the task that is running this one, innermost first."""
-    while frame is not None and frame.f_globals.get("__name__") != _TASK_RUNNER_MODULE:
+    while frame is not None and frame.f_globals.get("__name__") not in _TASK_RUNNER_MODULES:
         yield frame
         frame = frame.f_back
 

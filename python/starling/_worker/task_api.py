@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from starling._core import open_clients, task_context
 from starling._core.session import Session
 from starling._core.task import Task
-from starling._protocol import wire
+from starling._protocol import main_thread, wire
 from starling._worker import slot
 from starling.future import futures_of
 
@@ -111,7 +111,7 @@ def worker_client(timeout: float | None = None, separate_thread: bool = True) ->
     if before_waiting is None or not separate_thread:
         yield client
         return
-    block_exited, task_thread = threading.Event(), threading.get_ident()
+    block_exited, task_thread = threading.Event(), main_thread.task_thread()
 
     def free_slot() -> None:
         slot.on_behalf_of.set(task_thread)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import tempfile
-import threading
 import types
 import weakref
 from collections.abc import Iterable
@@ -13,7 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from starling._clusters.deploy.program import LOCAL_DIRECTORY
 from starling._core import addresses, event_loop, open_clients, thread_context
 from starling._distributed.refused import no_attribute
-from starling._protocol import task_keys
+from starling._protocol import main_thread, task_keys
 from starling._server import Server
 from starling._worker import events
 from starling.plugins import _host as plugin_host
@@ -154,7 +153,7 @@ class Worker(Server):
         >>> client.submit(lambda: get_worker().get_current_task(), key="self-aware").result()
         'self-aware'
         """
-        _, key = task_keys.running_keys(threading.get_ident())
+        _, key = task_keys.running_keys(main_thread.task_thread())
         if key is None:
             raise KeyError("no task with a key runs on this thread: call get_current_task in a task")
         return key

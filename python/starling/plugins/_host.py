@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from starling._code import importer
 from starling._core import event_loop, thread_context
-from starling._protocol import serialization
+from starling._protocol import main_thread, serialization
 from starling._protocol.task_keys import TaskKeys
 from starling._protocol.wire import Buffer
 from starling.plugins.base import Nanny, is_kind, observes_tasks
@@ -215,6 +215,6 @@ def _transition(task: types.SimpleNamespace, finish: str) -> None:
     start, task.state = task.state, finish
     for plugin in state_of().observers:
         try:
-            plugin.transition(task.key, start, finish)
+            main_thread.on_main(plugin.transition)(task.key, start, finish)
         except Exception:
             _logger.exception("the transition of the plugin %s has failed", type(plugin).__qualname__)

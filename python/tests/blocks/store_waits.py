@@ -5,6 +5,8 @@ import contextlib
 import itertools
 import json
 import os
+import signal
+import sqlite3
 import threading
 import time
 import types
@@ -30,7 +32,8 @@ from dask.dataframe.io.csv import _write_csv
 from slow_store import CREDENTIAL, SlowStore, s3_options
 from waiting import until
 
-from starling import Client, get_client, native_calls
+from starling import Client, get_client, get_worker, native_calls
+from starling._protocol import main_thread
 from starling._resume.dask_io import write_hooks
 from starling._worker.store_waits import depth, throttling
 
@@ -55,9 +58,12 @@ def store(client, tmp_path):
         depth._history_by_name.cache_clear()
         throttling.throttle.__init__()
 
-    client.submit(forget, pure=False).result()
     zarr.create_array(tmp_path / "data/x", data=VALUES, chunks=(1, 400))
     with SlowStore(tmp_path, 0.03).serving() as store:
+        # The first wait of a process keeps its slot.
+        client.submit(da.core.getter, open_array(store), (0,), pure=False).result()
+        client.submit(forget, pure=False).result()
+        store.requests.clear()
         yield store
 
 
@@ -268,8 +274,7 @@ def test_nothing_is_read_from_an_array_while_it_is_written(store):
     with dask.annotate(speculative=False):
         through(lambda block: block + 1, array).store(array, lock=False)
     np.testing.assert_array_equal(zarr.open_array(store.folder / "data/x"), VALUES + 1)
-    for request, following in itertools.pairwise(store.requests):
-        assert request.method != "PUT" or request.in_flight == following.in_flight == 1
+    assert most_in_flight(store) == 1
 
 
 def test_a_retry_reads_again_and_only_its_own_chunk(client, store):
@@ -341,10 +346,92 @@ def test_a_task_may_wait_for_the_cluster_after_its_read(store):
     np.testing.assert_array_equal(result.compute(), -VALUES)
 
 
-def test_later_tasks_run_on_the_main_thread(client, store):
-    through(lambda block: block, open_array(store)).compute()
-    names = client.gather(client.map(lambda _: threading.current_thread().name, range(20)))
-    assert set(names) == {"MainThread"}
+@pytest.mark.parametrize("kind", ["native", "original", "few blocks", "delayed", "parquet", "csv"])
+def test_the_users_code_stays_on_the_main_thread_while_reads_overlap(client, store, kind):
+    def set_up():
+        get_worker().state_of_test = state = threading.local()
+        state.database = sqlite3.connect(":memory:")
+        return np.seterr(divide="raise")
+
+    class Model:
+        def __reduce__(self):
+            return Model, ()
+
+        def __init__(self):
+            self.database = sqlite3.connect(":memory:")
+
+        def __call__(self, block):
+            signal.signal(signal.SIGALRM, signal.SIG_DFL)
+            self.database.execute("SELECT 1")
+            self.database.close()
+            get_worker().state_of_test.database.execute("SELECT 1")
+            assert np.geterr()["divide"] == "raise"
+            assert get_worker().get_current_task()
+            return block
+
+    if kind in ("parquet", "csv"):
+        rows = parquet_job(store) if kind == "parquet" else csv_job(store)
+        result = rows.map_partitions(Model(), meta={"v": "f8"})
+    elif kind == "delayed":
+        blocks = da.from_zarr(open_array(store)).to_delayed().ravel()
+        result = dask.delayed(np.concatenate)([dask.delayed(Model())(block) for block in blocks])
+    else:
+        source = da.from_zarr(open_array(store), chunks=(8 if kind == "few blocks" else 1, 400))
+        result = (source * 2).map_blocks(Model(), meta=VALUES[:0]) / 2
+    overlapped = expect_overlap(store)
+    settings = {"starling.native": "on" if kind == "native" else "off"} | ANY_SIZE
+    earlier = client.submit(set_up, pure=False).result()
+    try:
+        with dask.config.set(settings), dask.annotate(speculative=False):
+            np.testing.assert_array_equal(np.ravel(result.compute()), VALUES.ravel())
+    finally:
+        client.submit(np.seterr, **earlier, pure=False).result()
+    assert overlapped.is_set()
+
+
+def test_known_functions_follow_the_main_threads_settings(client, store):
+    earlier = client.submit(np.seterr, divide="raise", pure=False).result()
+    try:
+        with dask.config.set(ANY_SIZE), pytest.raises(FloatingPointError):
+            (da.from_zarr(open_array(store))[:1] / 0).compute()
+    finally:
+        client.submit(np.seterr, **earlier, pure=False).result()
+
+
+def test_later_tasks_begin_on_the_main_thread_until_one_waits_again(client, store):
+    def describe(_):
+        return threading.current_thread().name, main_thread.task_thread() == threading.get_ident()
+
+    assert set(client.gather(client.map(describe, range(300)))) == {("MainThread", False), ("MainThread", True)}
+    np.testing.assert_array_equal(through(lambda block: block, open_array(store)).compute(), VALUES)
+    assert client.submit(describe, None).result() == ("MainThread", False)
+
+
+def test_a_cancellation_reaches_a_function_on_the_main_thread(client, store):
+    folder = store.folder
+
+    def spin():
+        try:
+            while True:
+                (folder / "spins").touch()
+                time.sleep(0.01)
+        finally:
+            (folder / "stopped").touch()
+
+    array = open_array(store)
+    released = threading.Event()
+    store.intercept = lambda request: not released.wait()
+    try:
+        with dask.annotate(speculative=False):
+            neighbour = client.submit(da.core.getter, array, (0,))
+        until(lambda: store.in_flight == 1)
+        spinning = client.submit(spin)
+        until((folder / "spins").exists)
+        spinning.cancel()
+        until((folder / "stopped").exists)
+    finally:
+        released.set()
+    np.testing.assert_array_equal(neighbour.result(), VALUES[0])
 
 
 def test_the_dashboard_shows_the_wait_and_a_cancelled_job_sends_no_more(client, store):

@@ -6,7 +6,6 @@ Pickles name `Recipe` and `run_batch`, from protocol 13 on.
 from __future__ import annotations
 
 import pickle
-import threading
 from collections.abc import Sequence
 from typing import Any, NamedTuple, TypeAlias
 
@@ -14,6 +13,7 @@ import numpy as np
 
 from starling._blocks.program import StoredProgram, run_program
 from starling._protocol import call_format, serialization, task_keys
+from starling._protocol.main_thread import on_main, routed, task_thread
 
 
 class Recipe(NamedTuple):
@@ -45,7 +45,7 @@ def run_batch(steps: Sequence[Step], picks: Sequence[tuple[int, int]], outputs: 
     last_uses: dict[int, int] = {}
     for position, (_, sources, _, _) in enumerate(steps):
         last_uses.update(dict.fromkeys(sources, position))
-    thread = threading.get_ident()
+    thread = task_thread()
     report_step = task_keys.step_reporter()
     for position, (recipe, sources, variables, key) in enumerate(steps):
         if report_step:
@@ -73,8 +73,8 @@ def run_batch(steps: Sequence[Step], picks: Sequence[tuple[int, int]], outputs: 
 def _run_step(recipe: Recipe, variables: Any, inputs: list[Any]) -> Any:
     if not recipe.is_known:
         head, *buffers = recipe.literals
-        literals = serialization.loads([head, *map(bytearray, buffers)])[0]
-        variables = pickle.loads(variables)
+        literals = on_main(serialization.loads)([head, *map(bytearray, buffers)])[0]
+        variables = on_main(pickle.loads)(variables)
     else:
         literals = recipe.literals.copy()
     for at, value in zip(recipe.variables, variables, strict=True):
@@ -85,6 +85,8 @@ def _run_step(recipe: Recipe, variables: Any, inputs: list[Any]) -> Any:
     calls, (result,), *_ = recipe.program
     for operands, keywords, released, _uses in calls:
         function, *args = map(registers.__getitem__, operands)
+        if not recipe.is_known:
+            function = routed(function)
         if keywords:
             named = dict(zip(keywords, args[-len(keywords) :], strict=True))
             registers.append(function(*args[: -len(keywords)], **named))
@@ -103,11 +105,11 @@ def _copy(value: Any) -> Any:
         # Partial results, which take longer to pickle than to compute.
         return {name: item.copy("A") for name, item in value.items()}
     try:
-        head, *buffers = call_format.pickle_result(value)
+        head, *buffers = on_main(call_format.pickle_result)(value)
     except TypeError:
         # Separate tasks also pass an unpicklable result by reference.
         return value
-    return serialization.loads([head, *map(bytearray, buffers)])
+    return on_main(serialization.loads)([head, *map(bytearray, buffers)])
 
 
 def _is_numeric(value: object) -> bool:

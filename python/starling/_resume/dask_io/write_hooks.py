@@ -8,6 +8,7 @@ import types
 from typing import Any, Final, Protocol
 
 from starling._dask_compat import import_hooks, private_members
+from starling._protocol import main_thread
 from starling._resume.dask_io.location import Location
 from starling._resume.observing.observer import observing, running
 
@@ -24,6 +25,7 @@ class Listener(Protocol):
 
 task_thread: Final = contextvars.ContextVar("task_thread", default=0)
 """The key of the task in `observer.running`. Zarr's event loop inherits it from that thread."""
+main_thread.task_variables.append(task_thread)
 clients: Final[list[Listener]] = []
 
 

@@ -10,7 +10,6 @@ import functools
 import glob
 import os
 import sys
-import threading
 import types
 from collections.abc import Callable, Iterator
 from importlib.machinery import EXTENSION_SUFFIXES
@@ -18,6 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from starling._code.importer import variables_of
 from starling._dask_compat import import_hooks, private_members
+from starling._protocol import main_thread
 from starling._resume.journal.executions import Operation
 from starling._resume.observing import observer, stamps
 from starling._resume.observing.accesses import CONNECTION
@@ -165,7 +165,7 @@ def _stamping(method: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(method)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
         result = method(*args, **kwargs)
-        if (task := observer.running.get(threading.get_ident())) is not None:
+        if (task := observer.running.get(main_thread.task_thread())) is not None:
             with observer.Unobserved():
                 task.stamp_open_files()
         return result
@@ -268,7 +268,7 @@ def _observed_setter(setter: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(setter)
     def set_selection(array: Any, *args: Any, **kwargs: Any) -> Any:
         if type(array.store).__name__ not in _LOCAL_ZARR_STORES:
-            zarr_writing_threads.add(threading.get_ident())
+            zarr_writing_threads.add(main_thread.task_thread())
         return setter(array, *args, **kwargs)
 
     return set_selection

@@ -13,6 +13,7 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from starling._core import task_context
+from starling._protocol import main_thread
 from starling._resume.observing import stamps
 from starling._resume.observing.accesses import CONNECTION, Accesses
 from starling._resume.observing.callers import Caller, Origin, find_caller
@@ -167,11 +168,11 @@ def _sync_records(sync: Callable[[], object]) -> None:
     this_thread.before_access = None
     if _is_thread_of_fsspec():
         return
-    _syncing_threads.add(threading.get_ident())
+    _syncing_threads.add(main_thread.task_thread())
     try:
         sync()
     finally:
-        _syncing_threads.discard(threading.get_ident())
+        _syncing_threads.discard(main_thread.task_thread())
 
 
 def _is_thread_of_fsspec() -> bool:
@@ -208,7 +209,7 @@ def _path_of(descriptor: int) -> str:
 
 def report(frame: FrameType | None, action: str, name: str, *details: Any) -> None:
     """Calls the method `action` of :class:`Accesses`, for an access from `frame`. The thread must be busy."""
-    thread = threading.get_ident()
+    thread = main_thread.task_thread()
     if (task := running.get(thread)) is not None:
         return _report_to(task, find_caller(frame), action, name, details)
     is_worker = is_in_worker_process()
@@ -239,7 +240,7 @@ def _report_from_helper_thread(
         if thread in _syncing_threads and threading.current_thread().name.startswith(("fsspecIO", "asyncio")):
             # The task only waits for the journal's store.
             continue
-        if (caller := find_caller(frame, frames.get(thread))) is None:
+        if (caller := find_caller(frame, frames.get(main_thread.executing_thread(thread)))) is None:
             continue
         if name == CONNECTION and caller.function is None:
             # A known reader or writer uses an object store.

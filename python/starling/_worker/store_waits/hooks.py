@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from starling._dask_compat import import_hooks, patching, remote_access
 from starling._dask_compat.remote_access import RemoteFunction
+from starling._protocol import main_thread
 from starling._worker.store_waits import clients
 
 
@@ -33,7 +34,7 @@ def _call(target: RemoteFunction, original: Callable[..., object], /, *args: obj
         # This release has other members, or the call itself is about to fail.
         access = None
     if access is None:
-        return original(*args, **kwargs)
+        return main_thread.on_main(original)(*args, **kwargs)
     from starling._worker.store_waits.calls import call_without_slot
 
     return call_without_slot(functools.partial(original, *args, **kwargs), access)

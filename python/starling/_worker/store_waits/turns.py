@@ -20,7 +20,7 @@ from typing import Final
 
 from starling._core import task_context
 from starling._dask_compat.remote_access import RemoteAccess
-from starling._protocol import wire
+from starling._protocol import main_thread, wire
 from starling._worker.store_waits import depth, limits
 from starling._worker.store_waits.throttling import throttle
 from starling._worker.store_waits.traffic import traffic
@@ -86,11 +86,11 @@ class Turns:
         self._has_memory_until = 0.0
 
     def current(self) -> Task | None:
-        return self._tasks.get(threading.get_ident())
+        return self._tasks.get(main_thread.task_thread())
 
     def begin(self, number: int) -> None:
         """Waits for the first turn of the task on this thread."""
-        task = Task(number, threading.get_ident())
+        task = Task(number, main_thread.task_thread())
         with self._lock:
             if not self._tasks and time.monotonic() - self._ended_at > _PAUSE_SECONDS:
                 self._period += 1
@@ -108,7 +108,7 @@ class Turns:
             if task is None:
                 return
             self._set_state(task, State.QUEUED)
-            if task.history is not None:
+            if task.history is not None and task.access is not None:
                 task.history.record(depth.Cost(task.wait_seconds, task.compute_seconds, task.block_bytes))
             self._remove(task)
 

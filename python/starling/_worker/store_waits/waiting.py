@@ -15,7 +15,7 @@ from typing import Final
 from starling import lock
 from starling._core import task_context
 from starling._dask_compat.remote_access import RemoteAccess
-from starling._protocol import pinned_results, task_keys
+from starling._protocol import main_thread, pinned_results, task_keys
 from starling._worker.store_waits import depth, limits
 from starling._worker.store_waits.traffic import traffic
 from starling._worker.store_waits.turns import State, Task, Turns
@@ -42,7 +42,7 @@ def keeping_slot() -> Iterator[None]:
 @contextlib.contextmanager
 def requesting() -> Iterator[None]:
     """Marks the requests that this thread starts as those of a known reader or writer. They inherit its context."""
-    thread_token = task_context.requesting_thread.set(threading.get_ident())
+    thread_token = task_context.requesting_thread.set(main_thread.task_thread())
     task_token = _requester.set(current_task())
     try:
         yield
@@ -92,7 +92,7 @@ def waiting_for_store(access: RemoteAccess) -> Iterator[None]:
 
 def _turns_of_process() -> Turns | None:
     slot = task_context.process_slot
-    if slot is None or task_context.is_forked or threading.get_ident() not in task_keys.calls_by_thread:
+    if slot is None or task_context.is_forked or main_thread.task_thread() not in task_keys.calls_by_thread:
         return None
     return slot.start_turns(Turns)
 
@@ -106,7 +106,12 @@ def _may_leave(turns: Turns, task: Task, access: RemoteAccess) -> bool:
     # The cancellation of a task without a slot ends its process.
     if pinned_results.has_any():
         return False
-    return task.history is not None or _admit(task)
+    slot = task_context.process_slot
+    if slot is None or (task.history is None and not _admit(task)):
+        return False
+    slot.expect_store_waits()
+    # The other tasks would need this thread.
+    return threading.current_thread() is not threading.main_thread()
 
 
 def _admit(task: Task) -> bool:
@@ -116,7 +121,7 @@ def _admit(task: Task) -> bool:
         return False
     call = task_keys.calls_by_thread[task.thread][0]
     key, options = task_keys.key_and_options(call)
-    if key is None or json.loads(options or b"{}").keys() & {"resources", "timeout_ms"}:
+    if key is None or json.loads(options or b"{}").keys() & {"keeps_slot", "resources", "timeout_ms"}:
         return False
     slot = task_context.process_slot
     task.is_speculative = bool(task_keys.speculation_of(call))
