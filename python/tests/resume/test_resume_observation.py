@@ -451,3 +451,17 @@ def test_records_outlast_an_outage(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     writer.end_segment()
     saved = contents.read_job(folder)
     assert (len(saved.notes), saved.damaged_files, failures) == (3, set(), [])
+
+
+def test_the_renewed_variables_of_a_takeover_are_no_input_file(tmp_path: Path) -> None:
+    def wait_for_poll(folder: bytes, item: int) -> None:
+        time.sleep(1.3)
+
+    variables = tmp_path / "variables.json"
+    variables.write_text('{"TOKEN": "old"}')
+    environment = {"STARLING_HOST_VARIABLES": str(variables)}
+    with LocalCluster(n_workers=1, threads_per_worker=1, dashboard_address=None, env=environment) as cluster:
+        job = Job(cluster, tmp_path)
+        assert job.run(wait_for_poll) == ([None], 1)
+        variables.unlink()
+        assert job.run(wait_for_poll) == ([None], 0)

@@ -26,7 +26,7 @@ _PARQUET_CLEANUP: Final = f"{_PACKAGE}_shuffle/frames/stale_files.py"
 """Its tasks are part of a known writer."""
 _NUMBA_CACHE: Final = f"{_PACKAGE}_dask_compat/numba_cache.py"
 """Its files do not affect any result."""
-_QUIET_OWN_FOLDERS: Final = ("_code", "_resume", "_settings")
+_QUIET_OWN_PATHS: Final = ("_code", "_resume", "_settings", "_worker/host_variables.py")
 
 
 class Origin(enum.Enum):
@@ -82,7 +82,7 @@ def origin_of(path: str) -> Origin:
     if path.startswith(_OBSERVER):
         return Origin.STANDARD_LIBRARY
     if path.startswith(_PACKAGE):
-        return Origin.QUIET if path.startswith(_QUIET_OWN_FOLDERS, len(_PACKAGE)) else Origin.STARLING
+        return Origin.QUIET if path.startswith(_QUIET_OWN_PATHS, len(_PACKAGE)) else Origin.STARLING
     if "/site-packages/" in path or "/dist-packages/" in path:
         return Origin.QUIET if _QUIET_PACKAGES.search(path) else Origin.LIBRARY
     for folder in ("<frozen ", *_STANDARD_LIBRARY):
