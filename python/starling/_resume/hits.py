@@ -34,6 +34,8 @@ PYTHON: Final = "{}.{}".format(*sys.version_info)
 _CALLS_PER_WORKER: Final = 4
 _VALUES_PER_CALL: Final = 2000
 _SAMPLES_PER_LABEL: Final = 4
+_LISTINGS_MAX: Final = 100
+"""So many earlier states of a folder are compared with a recorded listing."""
 _LOST_RECORD: Final = ""
 """Stands for the input that has changed if the record of a process's state is missing."""
 _CAN_SAVE: Final = "__import__('importlib.util').util.find_spec('starling._resume') is not None"
@@ -122,7 +124,21 @@ class Hits:
         own = set(self._job.effects.files)
         own.update(list(map(os.path.dirname, own)))
         inputs = (it for it in self._contents.inputs() if stamps.split(it[0])[1] not in own)
-        return self._find_changed(session, inputs) is not None
+        changed = (each for each in inputs if self._find_changed(session, [each]) is not None)
+        return not all(self._is_listing_before_datasets(key, stamp) for key, stamp in changed)
+
+    def _is_listing_before_datasets(self, key: str, stamp: str) -> bool:
+        """True for the listing of a folder that has since got only the outputs of Dask's writers in this job."""
+        kind, folder = stamps.split(key)
+        if kind != stamps.LISTING:
+            return False
+        prefix = os.path.join(folder, "")
+        files = [file for _, file in self._contents.dataset_files if file.path.startswith(prefix)]
+        files.sort(key=lambda file: file.time)
+        names = list(dict.fromkeys(file.path.removeprefix(prefix).partition("/")[0] for file in files))
+        # The task may have found the first outputs.
+        counts = range(min(len(names), _LISTINGS_MAX))
+        return any(stamps.of_listing(folder, removed=names[count:]) == stamp for count in counts)
 
     def _ask_workers(self, session: Session) -> set[tuple[str, str]]:
         """The stamps of the variables on any worker. Those that have yet to start are assumed to inherit them."""

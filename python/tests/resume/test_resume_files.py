@@ -529,6 +529,18 @@ def test_an_append_to_a_csv_file_is_skipped_or_refused(runs: Runs, tmp_path: Pat
         runs.run(program)
 
 
+def test_an_append_is_skipped_if_a_listed_folder_has_only_got_the_outputs(runs: Runs, store: Store) -> None:
+    def program() -> None:
+        get_client().submit(os.listdir, os.fsencode(store.url)).result()
+        write(store, costly(runs, rows()))
+        costly(runs, rows(8)).x.to_csv(runs.folder / "out.csv", single_file=True, mode="a", header=False)
+
+    assert (runs.run(program), runs.run(program)) == (2 * PARTS, 0)
+    store.write("new-input", b"")
+    with pytest.raises(ResumeError, match="appended other data"):
+        runs.run(program)
+
+
 @pytest.mark.full_program
 def test_to_sql_starts_over_or_is_refused(runs: Runs, tmp_path: Path) -> None:
     def program(table: str, if_exists: str) -> Callable[[], None]:
