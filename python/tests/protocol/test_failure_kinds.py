@@ -21,6 +21,7 @@ ALLOWED = {
     "'scipy backend'": "an error of xarray",
     "os.path.join(os.path.dirname(path), '')": "an error of the user's module",
     "_NETWORK_ERROR": "the output of uv",
+    "_MESSAGE": "the errors of object stores, whose status some libraries give only as text",
     "str(loaded)": "compares an exception with its unpickled copy",
     "oom.ADVICE": "avoids repeating the advice",
     "MISSING_MODULE_ADVICE": "avoids repeating the advice",

@@ -38,6 +38,8 @@ def replace_end(job: JournalRun, take_back: TakeBack, found: str, start: int, en
     end.seek(0)
     with open(os.open(take_back.path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600), "ab") as file:
         check_unchanged(take_back.path, found)
+        if found == stamps.MISSING and file.tell():
+            raise repeated_effects([take_back.path], "something else has created it")
         file.truncate(start)
         _append_durably(end, file)
     job.effects.record(take_back)
