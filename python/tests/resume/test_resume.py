@@ -288,6 +288,22 @@ def test_a_file_that_the_script_allocates_again_has_no_holes(run: Runs, tmp_path
         assert (tmp_path / "array").read_bytes().count(b"x") == 3
 
 
+def test_lost_updates_are_submitted_again_before_any_of_them_has_run(run: Runs, tmp_path: Path) -> None:
+    def fill(at: int, path: Path, work: Counted) -> None:
+        with path.open("r+b") as file:
+            os.pwrite(file.fileno(), work(b"x"), 2000 + at)
+
+    def program(client: Client, **options: Any) -> None:
+        for at in range(2):
+            future = client.submit(fill, at, tmp_path / "array", run.work, **options)
+            assert future.status == "pending" if options else future.result() is None
+
+    for options in ({}, {"resources": {"absent": 1}}, {}):
+        (tmp_path / "array").write_bytes(bytes(4000))
+        run(functools.partial(program, **options))
+    assert (tmp_path / "array").read_bytes().count(b"x") == 2
+
+
 def test_new_inputs_and_paths_in_arrays_are_noticed(run: Runs, tmp_path: Path) -> None:
     def read(paths: Any, work: Counted) -> str:
         return work("".join(Path(it).read_text() for it in np.ravel(paths) if os.path.exists(it)))

@@ -130,7 +130,14 @@ class TakeBackPlan:
             self._forget_dependents(writers[0], later)
         elif any(effect.is_append for effect in chosen):
             self._add_cut(history.locate_appends(), chosen)
-        self._steps.append(_Step(history.path, [effect for effect in chosen if statuses[effect] is Status.GONE]))
+        gone = [effect for effect in chosen if statuses[effect] is Status.GONE]
+        if any(effect.is_in_place for effect in gone):
+            # Only the first of a series of lost updates explains the file, so the others are forgotten with it.
+            for effect, status in list(known.items()):
+                is_earlier_update = effect.is_in_place and effect.execution.run < self._job.run
+                if is_earlier_update and status is Status.GONE and effect not in chosen:
+                    gone.append(effect)
+        self._steps.append(_Step(history.path, gone))
 
     # Appends.
 
