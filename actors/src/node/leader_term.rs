@@ -5,7 +5,7 @@
 //! to reconnect. The coordinator closes all links until the committed state is known.
 
 use starling_core::ids::Term;
-use starling_core::protocol::{LedgerEntry, SetExpansion, V11};
+use starling_core::protocol::LedgerEntry;
 use starling_link::question::check_every_node_speaks;
 use starling_quorum::Quorum;
 use starling_runtime::mesh::Mesh;
@@ -30,8 +30,6 @@ impl LeaderTerm {
     /// Proposes an entry in an encoding that all voters can read. The first entry that needs a newer protocol is
     /// proposed only if every node supports that protocol.
     pub(crate) async fn commit(&self, mesh: &Mesh, entry: &LedgerEntry) -> Result<(), CommitError> {
-        let expanded = self.expand_sets(mesh, entry).await?;
-        let entry = expanded.as_ref().unwrap_or(entry);
         let compatible = entry.readable_in(&self.quorum.ledger());
         if compatible.is_none() {
             let voters = self.quorum.view().borrow().voters.to_vec();
@@ -40,20 +38,6 @@ impl LeaderTerm {
         }
         let proposed = self.quorum.propose(compatible.unwrap_or_else(|| entry.clone())).await;
         proposed.map_err(|error| CommitError { problem: error.to_string(), was_proposed: true })
-    }
-
-    /// The entry without its input sets, if it has any and a node that may become the leader does not know them.
-    async fn expand_sets(&self, mesh: &Mesh, entry: &LedgerEntry) -> Result<Option<LedgerEntry>, CommitError> {
-        let LedgerEntry::Keep(kept) = entry else { return Ok(None) };
-        if !SetExpansion::default().applies_to(&kept.tasks) {
-            return Ok(None);
-        }
-        let voters = self.quorum.view().borrow().voters.to_vec();
-        let Err(error) = check_every_node_speaks(mesh, voters, V11).await else { return Ok(None) };
-        match SetExpansion::expand_entry(kept) {
-            Some(expanded) => Ok(Some(LedgerEntry::Keep(expanded.into()))),
-            None => Err(CommitError { problem: error.to_string(), was_proposed: false }),
-        }
     }
 
     /// True if this node's leader lease is still valid.

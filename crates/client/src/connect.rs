@@ -102,7 +102,6 @@ pub(super) async fn open_client(
     let kinds = kinds.into_iter().map(|kind| kind.kind).collect();
     let client =
         JobClient::new(job, mesh.clone(), actors.clone(), kinds, matches!(ownership, MeshOwnership::Owned { .. }));
-    client.set_protocol(scheduler_link.protocol);
     client.handle(early_messages);
     let route =
         LeaderRoute { mesh: mesh.clone(), leaders: leaders.clone(), search_timeout, runtime: Handle::current() };
@@ -279,7 +278,6 @@ impl JobLink {
         let resume = FromClient::Resume { token: 0, job: self.job, name: self.name.clone() };
         let (_, early_messages) = scheduler_link.open_job(&self.route.mesh, resume).await?;
         let Some(client) = self.client.upgrade() else { return Ok(None) };
-        client.set_protocol(scheduler_link.protocol);
         for message in client.resume(early_messages) {
             scheduler_link.send(message).await?;
         }

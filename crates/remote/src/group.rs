@@ -8,14 +8,13 @@ use actix::Actor;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use starling_core::ids::NodeId;
-use starling_core::protocol::V11;
 
 use crate::actors::{Actors, CONCURRENT_QUERIES};
 use crate::addr::RemoteAddr;
 use crate::error::RemoteError;
 use crate::message::{Accepts, RemoteMessage};
 use crate::peer::RemotePeer;
-use crate::wire::{ActorId, ActorInfo, ToHost, V10_MEMBERS_MAX};
+use crate::wire::{ActorId, ActorInfo, ToHost};
 
 /// The id in an address that stands for the unknown members of a node.
 const NO_ACTOR: ActorId = 0;
@@ -119,11 +118,7 @@ fn list_members<'a>(actors: &'a Actors, group: &'a str) -> BoxStream<'a, MemberL
 async fn ask_for_members(actors: &Actors, group: &str, node: NodeId) -> MemberList {
     let link = actors.peer(node);
     match actors.ask_node::<Vec<ActorInfo>>(node, |ask| ToHost::Group { ask, name: group }).await.1 {
-        Ok(members) => {
-            let is_truncated = members.len() == V10_MEMBERS_MAX && link.protocol() < Some(V11);
-            let problem = is_truncated.then(|| format!("its release lists only {V10_MEMBERS_MAX} members: upgrade it"));
-            MemberList { node, link: (!members.is_empty()).then_some(link), members, problem }
-        }
+        Ok(members) => MemberList { node, link: (!members.is_empty()).then_some(link), members, problem: None },
         Err(problem) => MemberList { node, members: Vec::new(), problem: Some(problem), link: None },
     }
 }

@@ -1,12 +1,9 @@
 //! The send queue of a link. Items are batched into one buffer, which is sent as one frame. Items that are queued
 //! during a write go into the next frame.
 
-use std::ops::Range;
-
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
-use starling_core::protocol::V11;
 use starling_runtime::mesh::LinkSender;
 use tokio::sync::Notify;
 
@@ -30,8 +27,6 @@ struct SendQueueState {
     buffer: Vec<u8>,
     /// The link's protocol, once it is open.
     protocol: Option<u32>,
-    /// The items of protocol 11 in the buffer, while the link's protocol is unknown.
-    v11_items: Vec<Range<usize>>,
     /// The link, once it is open.
     link: Option<LinkSender>,
     /// True if the writing task holds a frame that is not on the link yet.
@@ -54,36 +49,11 @@ impl SendQueue {
 
     /// Queues an item. The writing task sends it soon.
     pub(crate) fn queue<T: Serialize>(&self, item: &T) -> Result<(), Closed> {
-        self.add(false, |state| encode(item, &mut state.buffer))
+        self.add(false, item)
     }
 
-    /// Queues an item of protocol 11, which a peer of an earlier protocol does not get.
-    pub(crate) fn queue_v11<T: Serialize>(&self, item: &T) -> Result<(), Closed> {
-        self.add(false, |state| match state.protocol {
-            Some(V11..) => encode(item, &mut state.buffer),
-            Some(_) => {}
-            None => {
-                let start = state.buffer.len();
-                encode(item, &mut state.buffer);
-                state.v11_items.push(start..state.buffer.len());
-            }
-        })
-    }
-
-    /// Sets the link's protocol before the first write, and removes the queued items that it lacks.
     pub(crate) fn set_protocol(&self, protocol: u32) {
-        let mut state = self.lock();
-        state.protocol = Some(protocol);
-        let v11_items = std::mem::take(&mut state.v11_items);
-        if protocol < V11 && !state.is_closed {
-            let (mut buffer, mut start) = (Vec::new(), 0);
-            for item in v11_items {
-                buffer.extend_from_slice(&state.buffer[start..item.start]);
-                start = item.end;
-            }
-            buffer.extend_from_slice(&state.buffer[start..]);
-            state.buffer = buffer;
-        }
+        self.lock().protocol = Some(protocol);
     }
 
     /// The link's protocol, once it is open.
@@ -94,16 +64,16 @@ impl SendQueue {
     /// Queues a latency-sensitive item. If the link has capacity it is sent immediately, which saves a wake-up of the
     /// writing task.
     pub(crate) fn queue_now<T: Serialize>(&self, item: &T) -> Result<(), Closed> {
-        self.add(true, |state| encode(item, &mut state.buffer))
+        self.add(true, item)
     }
 
-    fn add(&self, is_urgent: bool, encode: impl FnOnce(&mut SendQueueState)) -> Result<(), Closed> {
+    fn add<T: Serialize>(&self, is_urgent: bool, item: &T) -> Result<(), Closed> {
         let mut state = self.lock();
         if state.is_closed {
             return Err(Closed);
         }
         let was_empty = state.buffer.is_empty();
-        encode(&mut state);
+        encode(item, &mut state.buffer);
         if state.buffer.len() > BUFFER_BYTES_MAX {
             drop(state);
             self.close();
@@ -189,25 +159,5 @@ fn encode<T: Serialize>(item: &T, buffer: &mut Vec<u8>) {
     match postcard::to_extend(item, std::mem::take(buffer)) {
         Ok(extended) => *buffer = extended,
         Err(error) => unreachable!("a message to another node cannot be encoded: {error}"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn items_of_protocol_11_reach_only_peers_that_speak_it() {
-        for (protocol, expected) in [(10, &[2, 4, 6][..]), (11, &[1, 2, 3, 4, 5, 6])] {
-            let queue = SendQueue::new();
-            for item in [1_u8, 3, 5] {
-                if item == 5 {
-                    queue.set_protocol(protocol);
-                }
-                queue.queue_v11(&item).unwrap();
-                queue.queue(&(item + 1)).unwrap();
-            }
-            assert_eq!(queue.lock().buffer, expected);
-        }
     }
 }

@@ -282,13 +282,13 @@ impl RemotePeer {
             let (MessageDef { name, version, schema }, layout) = (message_type.def, (message_type.layout)());
             let _ = self.send_queue.queue(&ToHost::Define { name, version, schema });
             if layout.len() <= LAYOUT_BYTES_MAX {
-                let _ = self.send_queue.queue_v11(&ToHost::Layout { layout });
+                let _ = self.send_queue.queue(&ToHost::Layout { layout });
             }
             state.message_types.push(message_type.id);
             state.message_types.len() - 1
         });
         if let Some(trace) = trace {
-            let _ = self.send_queue.queue_v11(&ToHost::Trace(trace));
+            let _ = self.send_queue.queue(&ToHost::Trace(trace));
         }
         index as u32
     }

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use starling_core::ids::NodeId;
-use starling_core::protocol::V11;
 use starling_runtime::mesh::{Link, Offence};
 use tokio::sync::Semaphore;
 
@@ -147,10 +146,8 @@ impl FlowControl for LinkFlow {
 
 /// Serves a link until it ends.
 pub(crate) async fn serve(link: Link, actors: Actors) {
-    let protocol = link.protocol();
     let Link { peer, tx, mut rx } = link;
     let send_queue = Arc::new(SendQueue::new());
-    send_queue.set_protocol(protocol);
     let mut served = ServedLink {
         actors,
         send_queue: send_queue.clone(),
@@ -176,8 +173,7 @@ pub(crate) async fn serve(link: Link, actors: Actors) {
             }
             Some((flow, reason)) = watches.next(), if !watches.is_empty() => {
                 flow.send_credit();
-                let target = flow.target;
-                let item = if protocol >= V11 { ToSender::Ended { target, reason } } else { ToSender::Gone { target } };
+                let item = ToSender::Ended { target: flow.target, reason };
                 if send_queue.queue_now(&item).is_err() {
                     break Ok(());
                 }

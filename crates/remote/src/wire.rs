@@ -24,8 +24,6 @@ pub(crate) const TARGETS_MAX: usize = 65_536;
 pub(crate) const MESSAGES_MAX: usize = 4_096;
 /// The largest total size of the layouts of one link's message types, in bytes.
 pub(crate) const LAYOUTS_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// The number of members of a group after which a node of protocol 10 ends its list.
-pub(crate) const V10_MEMBERS_MAX: usize = 10_000;
 
 /// A random id for one registration of an actor. A message with a stale id is not delivered.
 pub(crate) type ActorId = u64;
@@ -72,12 +70,12 @@ pub(crate) enum ToHost<'a> {
     LatestSnapshot { ask: u32, name: &'a str, spec: Option<u64> },
     /// Deletes the snapshot of this actor with this spec.
     DropSnapshot { ask: u32, name: &'a str, spec: u64 },
-    /// Gives the encoded layout of the message type that was defined last. Since protocol 11.
+    /// Gives the encoded layout of the message type that was defined last.
     Layout {
         #[serde(with = "serde_bytes_ref")]
         layout: &'a [u8],
     },
-    /// Gives the trace context of the next `Tell` or `Ask`. Since protocol 11.
+    /// Gives the trace context of the next `Tell` or `Ask`.
     Trace(TraceContext),
     /// Requests an answer once the handlers of all earlier messages have started, and permits one more message beyond
     /// the window. Since protocol 12.
@@ -113,9 +111,9 @@ pub(crate) enum ToSender<'a> {
     Credit { target: u32, messages: u32 },
     /// The number of messages that were not handled and will not be.
     Undelivered { target: u32, messages: u32, why: NoReply },
-    /// The actor is gone.
+    /// Never sent. It keeps the index of the next variant.
     Gone { target: u32 },
-    /// Replaces `Gone` since protocol 11.
+    /// The actor has ended.
     Ended { target: u32, reason: EndReason },
 }
 

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use starling_core::ids::TaskId;
-use starling_core::protocol::{ClientMessage, V11};
+use starling_core::protocol::ClientMessage;
 use starling_core::wire::ResultAt;
 use starling_runtime::task::{ClientError, FutureStatus};
 use tokio::time::{sleep, timeout};
@@ -37,27 +37,6 @@ impl JobClient {
         }
         drop(state);
         self.queued.notify_one();
-        self.warn_if_scheduler_is_v10();
-    }
-
-    /// Records the protocol version of a new scheduler link.
-    pub(crate) fn set_protocol(&self, protocol: u32) {
-        self.lock().is_scheduler_v10 = protocol < V11;
-        self.warn_if_scheduler_is_v10();
-    }
-
-    fn warn_if_scheduler_is_v10(&self) {
-        let mut state = self.lock();
-        if state.is_scheduler_v10
-            && !state.fire_and_forget_tasks.is_empty()
-            && !std::mem::replace(&mut state.has_warned_of_v10, true)
-        {
-            drop(state);
-            self.warn(
-                "the scheduler runs an earlier release, which cancels fire_and_forget tasks when their client leaves: \
-                 stay connected until they have ended, or upgrade the scheduler",
-            );
-        }
     }
 
     /// An unfinished fire-and-forget task, unless the cluster ends with this client.
@@ -73,12 +52,6 @@ impl JobClient {
         async move {
             let mut unconfirmed = unconfirmed;
             let Some((client, task)) = client else { return };
-            if client.lock().is_scheduler_v10 {
-                unconfirmed.0 = false;
-                return report_error(
-                    "the unfinished fire_and_forget tasks end with this client: upgrade the scheduler",
-                );
-            }
             let mut confirming = std::pin::pin!(client.confirm_hand_over(task));
             let mut outcome = timeout(WAIT_NOTICE_DELAY, &mut confirming).await;
             if outcome.is_err() {

@@ -54,7 +54,7 @@ use smallvec::SmallVec;
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::fixed::FixedMap;
 use starling_core::ids::{JobId, KindId, NodeId, TaskId, WorkerId};
-use starling_core::protocol::{ClientMessage, ClientReply, SetExpansion, VersionLog};
+use starling_core::protocol::{ClientMessage, ClientReply, VersionLog};
 use starling_core::share::Weight;
 use starling_core::spec::TaskSpec;
 use starling_core::wire::{ResultAt, SubmitError, ToClient, WorkerInfo};
@@ -155,12 +155,6 @@ struct JobState {
     queue: VecDeque<Queued>,
     /// A message that bypasses the queue.
     urgent: Option<ClientMessage>,
-    /// True if the current scheduler speaks a protocol without fire-and-forget tasks.
-    is_scheduler_v10: bool,
-    /// The input sets that were sent to such a scheduler.
-    set_expansion: SetExpansion,
-    /// True once the user has been warned about such a scheduler.
-    has_warned_of_v10: bool,
     /// The weight that the program has set.
     weight: Option<Weight>,
     tasks: FixedMap<u32, TaskEntry>,

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use starling_core::failure::TaskFailure;
 use starling_core::fixed::FixedMap;
 use starling_core::ids::TaskId;
-use starling_core::protocol::{ClientMessage, ClientReply, SetExpansion};
+use starling_core::protocol::{ClientMessage, ClientReply};
 use starling_core::wire::{FromClient, ResultAt};
 use starling_runtime::task::ClientError;
 
@@ -27,11 +27,7 @@ impl JobClient {
             messages.extend(state.weight_message(self.job));
             if !self.is_viewer {
                 messages.extend(state.version_messages(self.job));
-                state.set_expansion = SetExpansion::default();
-                for message in state.restore_messages(self.job) {
-                    let expanded = state.expand_sets(&message).unwrap_or_else(|| vec![message]);
-                    messages.extend(expanded.into_iter().map(Into::into));
-                }
+                messages.extend(state.restore_messages(self.job).into_iter().map(Into::into));
                 messages.extend(state.fire_and_forget_messages());
             }
             messages.extend(state.restore_detaching());

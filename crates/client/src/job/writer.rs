@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use starling_core::ids::{TaskId, Term, WorkerId};
-use starling_core::protocol::{ClientMessage, V11};
+use starling_core::protocol::ClientMessage;
 use starling_core::spec::TaskSpec;
 use starling_core::wire::FromClient;
 use starling_runtime::mesh::{LinkError, LinkSender};
@@ -176,23 +176,15 @@ impl QueueSender<'_> {
 
     async fn send_released(&mut self, released: &mut Vec<TaskId>) {
         for tasks in std::mem::take(released).chunks(IDS_MAX) {
-            if self.protocol < V11 {
-                let mut state = self.client.lock();
-                tasks.iter().for_each(|task| state.set_expansion.forget(*task));
-            }
             self.send(FromClient::Release { tasks: tasks.to_vec() }.into()).await;
         }
     }
 
     /// Sends a message and appends it to the replay log. All tasks and scattered values below `end` then count as sent.
     async fn send_logged(&mut self, message: FromClient, end: u32) {
-        let expanded = if self.protocol < V11 { self.client.lock().expand_sets(&message) } else { None };
         let Some(frame) = self.encode(message.into()) else { return };
         self.client.lock().replay_log.push(frame.clone(), self.protocol, end);
-        let Some(expanded) = expanded else { return self.send_frame(frame).await };
-        for message in expanded {
-            self.send(message.into()).await;
-        }
+        self.send_frame(frame).await;
     }
 
     async fn send(&mut self, message: ClientMessage) {

@@ -43,7 +43,7 @@ pub use self::fingerprints::{
     OutputFingerprint, OutputVersion, StaleAttempts, VersionLog, VersionReport, VersionUpdate,
 };
 pub(crate) use self::input_sets::expand_assignment;
-pub use self::input_sets::{INPUT_SET, INPUT_SET_NAME, SetExpansion, SetMember};
+pub use self::input_sets::{INPUT_SET, INPUT_SET_NAME, SetMember};
 pub use self::ledger::{LedgerEntry, LedgerState, SnapshotFloor, TableBatch};
 pub use self::machines::{Input, InputItem, Outputs, WorkerEffect, WorkerEffects, WorkerEvent};
 pub use self::messages::{ClientMessage, ClientReply, WorkerMessage, WorkerOrder};

@@ -1,46 +1,36 @@
-//! Substitutes for the expressions and operators that protocol 10 workers lack, so that queries run during a rolling
-//! upgrade.
+//! The encoding of checked arithmetic and of [`OpaqueExec`]: a marker, and a substitute that DataFusion can encode.
 //!
-//! A plan is sent with the substitute and a marker. Old workers ignore the marker, and new ones restore the original.
+//! Workers never run a substitute, but restore the original. Stored tasks and the workers of protocol 12 fix its form.
 //!
 //! | original | substitute |
 //! |---|---|
-//! | `checked_add(a, b)` and the like | the operator on decimals, and a cast back that fails on overflow |
-//! | `starling_opaque(x)` | an `operator_chain` call with the single term `x` |
-//! | `OpaqueExec` | a projection with such a call for each column |
+//! | `checked_add(a, b)` and the like | the operator on decimals, and a cast back |
+//! | `OpaqueExec` | a projection, whose columns are ignored |
+//! | `starling_opaque(x)`, up to protocol 12 | an `operator_chain` call with the single term `x` |
 
 use std::sync::{Arc, LazyLock};
 
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::config::ConfigOptions;
 use datafusion::error::Result;
 use datafusion::logical_expr::{Operator, ScalarUDF};
-use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, lit};
+use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::projection::ProjectionExec;
 
 use super::messages::malformed_plan;
 use crate::semantics::{CheckedOperator, OpaqueExec, opaque_function};
-use crate::sql::chains::chain_function;
 
-/// Holds every integer. A product that overflows this type overflows every integer type.
 const WIDE_DECIMAL: DataType = DataType::Decimal128(20, 0);
 
-/// `None` if every worker knows the function.
+/// `None` for other functions than checked arithmetic.
 pub(crate) fn substitute_call(call: &ScalarFunctionExpr) -> Option<Arc<dyn PhysicalExpr>> {
-    match (call.fun().inner().downcast_ref::<CheckedOperator>(), call.args()) {
-        (Some(checked), [left, right]) => {
-            let widen =
-                |operand: &Arc<dyn PhysicalExpr>| Arc::new(CastExpr::new(Arc::clone(operand), WIDE_DECIMAL, None));
-            let wide = Arc::new(BinaryExpr::new(widen(left), checked.op, widen(right)));
-            Some(Arc::new(CastExpr::new(wide, call.return_type().clone(), None)))
-        }
-        (None, [value]) if *call.fun() == *opaque_function() => {
-            Some(single_term_chain(Arc::clone(value), call.return_type(), call.nullable()))
-        }
-        _ => None,
-    }
+    let checked = call.fun().inner().downcast_ref::<CheckedOperator>()?;
+    let [left, right] = call.args() else { return None };
+    let widen = |operand: &Arc<dyn PhysicalExpr>| Arc::new(CastExpr::new(Arc::clone(operand), WIDE_DECIMAL, None));
+    let wide = Arc::new(BinaryExpr::new(widen(left), checked.op, widen(right)));
+    Some(Arc::new(CastExpr::new(wide, call.return_type().clone(), None)))
 }
 
 /// The reverse of [`substitute_call`], for a call with this return field.
@@ -65,11 +55,7 @@ pub(crate) fn restore_call(substitute: &Arc<dyn PhysicalExpr>, field: FieldRef) 
 /// `None` for other operators than [`OpaqueExec`].
 pub(crate) fn substitute_opaque(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let (true, [input]) = (plan.is::<OpaqueExec>(), &plan.children()[..]) else { return Ok(None) };
-    let schema = plan.schema();
-    let columns = schema.fields().iter().enumerate().map(|(index, field)| {
-        let column = Arc::new(Column::new(field.name(), index));
-        (single_term_chain(column, field.data_type(), field.is_nullable()), field.name().clone())
-    });
+    let columns: [(Arc<dyn PhysicalExpr>, String); 0] = [];
     Ok(Some(Arc::new(ProjectionExec::try_new(columns, Arc::clone(input))?)))
 }
 
@@ -77,12 +63,6 @@ pub(crate) fn substitute_opaque(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<
 pub(crate) fn restore_opaque(substitute: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let [input] = substitute.children()[..] else { return Err(malformed_plan("an opaque operator needs one input")) };
     Ok(Arc::new(OpaqueExec::new(Arc::clone(input))))
-}
-
-fn single_term_chain(value: Arc<dyn PhysicalExpr>, data_type: &DataType, is_nullable: bool) -> Arc<dyn PhysicalExpr> {
-    let function = chain_function();
-    let field = Arc::new(Field::new(function.name(), data_type.clone(), is_nullable));
-    scalar_call(function, vec![lit(""), value], field)
 }
 
 /// A call of a function that reads no setting.

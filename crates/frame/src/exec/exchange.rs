@@ -46,7 +46,7 @@ pub(crate) struct ExchangeSourceExec {
     /// The number of the stage's outputs.
     pub(crate) outputs: u32,
     pub(crate) read: ExchangeRead,
-    /// True if this is the whole plan of a task that writes its input to disk. Workers of protocol 10 ignore it.
+    /// True if this is the whole plan of a task that writes its input to disk.
     pub(crate) is_spilling: bool,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,

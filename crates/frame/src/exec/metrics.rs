@@ -85,7 +85,7 @@ impl StageMetrics {
         self.nbytes += other.nbytes;
     }
 
-    /// The size in bytes of one part of the outputs. Workers of protocol 10 do not report it.
+    /// The size in bytes of one part of the outputs.
     pub(crate) fn part_nbytes(&self, part: usize) -> u64 {
         let key = (FIRST_PART_INDEX + part as u32, PART_NBYTES_METRIC.to_owned());
         self.operators.get(&key).map_or(0, |(_, nbytes)| *nbytes)

@@ -1,7 +1,7 @@
 //! The elementwise operations of pandas that SQL can express only by repeating an operand.
 //!
 //! DataFusion's expressions are trees, so each nested `CASE` or `coalesce` would multiply the work below it. These
-//! functions evaluate each argument once. Workers of protocol 10 lack them.
+//! functions evaluate each argument once.
 
 use std::sync::Arc;
 

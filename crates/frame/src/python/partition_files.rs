@@ -38,7 +38,7 @@ impl PartitionFiles {
 }
 
 /// Streams its input into files, and returns no rows. The input's last column is the number of each row's partition,
-/// by which it is sorted. Workers of protocol 10 do not know this operator.
+/// by which it is sorted.
 #[derive(Debug)]
 pub(crate) struct PartitionFilesExec {
     input: Arc<dyn ExecutionPlan>,

@@ -78,21 +78,15 @@ async fn a_fire_and_forget_task_is_released_when_it_finishes() {
 }
 
 #[tokio::test]
-async fn fire_and_forget_tasks_are_resent_to_each_scheduler_and_an_old_one_warns_once() {
+async fn fire_and_forget_tasks_are_resent_to_each_scheduler() {
     let client = client().await;
     let cluster = Cluster::of(Arc::clone(&client));
-    let (sender, warnings) = std::sync::mpsc::sync_channel(9);
-    cluster.listen_for_warnings(move |text| sender.try_send(text.to_owned()).is_ok());
     let futures = [submit(&client, call()), submit(&client, call())];
     let fire_and_forget_tasks =
         ClientMessage::FireAndForget { tasks: futures.iter().map(|future| future.task()).collect() };
     futures.into_iter().for_each(|future| cluster.fire_and_forget(future).unwrap());
     assert!(matches!(client.lock().queue.back(), Some(Queued::Message(last)) if *last == fire_and_forget_tasks));
-    assert!(client.resume(Vec::new()).contains(&fire_and_forget_tasks) && warnings.try_recv().is_err());
-    client.set_protocol(10);
-    cluster.fire_and_forget(submit(&client, call())).unwrap();
-    let warnings: Vec<String> = warnings.try_iter().collect();
-    assert!(matches!(&warnings[..], [only] if only.contains("upgrade the scheduler")), "{warnings:?}");
+    assert!(client.resume(Vec::new()).contains(&fire_and_forget_tasks));
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Questions that workers answer while a query is planned: about files, and about the outputs that they hold.
 //!
-//! An inspection is the whole plan of a stage's task, which workers of protocol 10 cannot decode. It has no errors of
-//! its own: without an answer, the caller takes a way that needs no inspection, and reports that way's errors.
+//! An inspection is the whole plan of a stage's task. It has no errors of its own: without an answer, the caller takes
+//! a way that needs no inspection, and reports that way's errors.
 
 pub(crate) mod outputs;
 
@@ -20,9 +20,8 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use starling_client::{Cluster, SecretRef};
+use starling_client::Cluster;
 use starling_core::ids::NodeId;
-use starling_link::question::NotSpoken;
 use starling_runtime::parts::Parts;
 use starling_runtime::task::{Call, Future};
 use starling_runtime::value::Buffer;
@@ -49,10 +48,9 @@ fn decode_item<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     postcard::from_bytes(bytes).map_err(|error| DataFusionError::External(Box::new(error)))
 }
 
-/// True if the cluster has workers, and none of its nodes is of protocol 10.
-pub(crate) async fn can_inspect(cluster: &Cluster) -> bool {
-    // A node that does not answer runs no tasks either.
-    cluster.nthreads() > 0 && !matches!(SecretRef::check_support(cluster).await, Err(NotSpoken::Earlier(..)))
+/// True if the cluster has workers.
+pub(crate) fn can_inspect(cluster: &Cluster) -> bool {
+    cluster.nthreads() > 0
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -58,7 +58,7 @@ pub(crate) async fn measure_outputs<T: DeserializeOwned + Send + 'static>(
     measure: Measure,
 ) -> Result<Option<Vec<T>>> {
     wait_for_all(outputs).await?;
-    if can_inspect(cluster).await {
+    if can_inspect(cluster) {
         for _ in 0..ROUNDS_MAX {
             if let Some(items) = measure_once(cluster, outputs, measure).await? {
                 return Ok(Some(items));

@@ -57,7 +57,7 @@ impl WorkerFiles {
 
     /// All objects below a prefix of a remote store.
     pub(super) async fn list(&self, prefix: &Path) -> Option<Vec<ObjectMeta>> {
-        if !can_inspect(&self.cluster).await {
+        if !can_inspect(&self.cluster) {
             return None;
         }
         let inspection = self.inspection(FileQuestion::List { prefix: prefix.to_string() });
@@ -98,7 +98,7 @@ impl WorkerFiles {
         table: Option<TableTypes>,
     ) -> Vec<Option<T>> {
         let mut items: Vec<Option<T>> = files.iter().map(|_| None).collect();
-        if files.len() <= CLIENT_FILES_MAX || !can_inspect(&self.cluster).await {
+        if files.len() <= CLIENT_FILES_MAX || !can_inspect(&self.cluster) {
             return items;
         }
         let (chunks, answers) = self.submit_footers::<T>(files, table.as_ref());
