@@ -13,7 +13,9 @@ from starling._graph.target import Target
 from starling._settings.native import Mode, read_settings
 
 _JOINED_BYTES_PER_TASK: Final = 1024
-"""Joining takes the client a while for each task, so it needs blocks of 4 MiB in a graph of 4,096 tasks."""
+"""Joining takes the client a while for each task, so small blocks are joined only in small graphs."""
+_ALWAYS_JOINED_BYTES: Final = 1024 * 1024
+"""Passing such a block between tasks costs more than joining them, however many there are."""
 
 # Other passes read these records too, also for a graph that gets no fast blocks.
 register_with_numpy(lambda: importlib.import_module("starling._blocks.rules"))
@@ -52,7 +54,8 @@ def join_unknown(graph: TaskGraph, target: Target) -> None:
     """Runs the known steps before and after an unknown function in its task."""
     if not graph.block_bytes or graph.saver.observes_tasks or settings.why_not_applied(graph.block_bytes):
         return
-    if settings.elements_min() == 1 or graph.block_bytes >= _JOINED_BYTES_PER_TASK * len(graph.nodes):
+    bytes_min = min(_JOINED_BYTES_PER_TASK * len(graph.nodes), _ALWAYS_JOINED_BYTES)
+    if settings.elements_min() == 1 or graph.block_bytes >= bytes_min:
         from starling._blocks.unknown.joining import join_neighbors
 
         join_neighbors(graph, target)

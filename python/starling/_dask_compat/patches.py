@@ -118,6 +118,14 @@ PATCHES: Final[dict[str, Patch]] = {
         before=(2026, 1),
         in_place=True,
     ),
+    # This time is spent before there is a graph.
+    "chunk_offsets": Patch(
+        "dask.utils:_cumsum.__wrapped__",
+        "shares the offsets of chunks among arrays",
+        "data sets with many chunks take as long to open as on Dask",
+        "seq, initial_zero",
+        in_place=True,
+    ),
     # The SQL engine needs the expressions of data frames. Dask lowers them before it calls a scheduler, and lowering
     # a sort runs tasks.
     "optimize": Patch(

@@ -14,6 +14,7 @@ from starling import errors
 from starling._dask_compat import held_files, import_hooks, patching, releases, remote_netcdf
 from starling._dask_hooks import (
     allocations,
+    chunk_offsets,
     dask_clients,
     entry_points,
     file_locks,
@@ -56,7 +57,7 @@ def install_patches() -> None:
     """Wraps the functions, now or when their packages are imported."""
     patching.modify("named_schedulers", lambda schedulers: schedulers.setdefault("starling", _Scheduler()))
     patching.attach_all(allocations.WRAPPERS | entry_points.WRAPPERS | file_locks.WRAPPERS)
-    patching.attach_all(persisted_arguments.WRAPPERS)
+    patching.attach_all(chunk_offsets.WRAPPERS | persisted_arguments.WRAPPERS)
     held_files.install(is_worker=False)
     remote_netcdf.install()
     numbagg_compiler.install()
