@@ -196,7 +196,8 @@ jobs:
     steps: &publish-python-steps
       - uses: actions/download-artifact@v6
         with:
-          pattern: "{wheel-*,sdist}"
+          # PyPI's refusal of another platform's wheel would end the upload.
+          pattern: ${{ github.job == 'publish-python' && '{wheel-Linux-X64,sdist}' || 'wheel-*' }}
           merge-multiple: true
           path: dist
       - uses: pypa/gh-action-pypi-publish@release/v1

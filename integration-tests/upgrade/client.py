@@ -102,7 +102,7 @@ class Checks:
         with tempfile.TemporaryDirectory() as folder:
             path = Path(folder, "numbers.csv")
             path.write_text("n\n1\n2\n3\n")
-            # Checked arithmetic and a guarded cast, which older workers get as substitutes.
+            # Checked arithmetic and a guarded cast, which have encodings of their own.
             query = "SELECT sum(CAST(s AS BIGINT)) FROM (SELECT CAST(n * n / n AS VARCHAR) AS s FROM numbers)"
             try:
                 return self.client.sql(query, numbers=str(path)).to_arrow()[0][0].as_py()

@@ -8,9 +8,11 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 from starling._dask_compat import patching
+from starling._protocol import main_thread
 
 observed_writes: Final[ContextVar[list[list[str]] | None]] = ContextVar("observed_writes", default=None)
 """If set, each partitioned write appends the list of the files that it opens."""
+main_thread.task_variables.append(observed_writes)
 
 
 @functools.cache

@@ -44,6 +44,8 @@ class RemoteFunction(NamedTuple):
     path: str
     describe: Callable[..., RemoteAccess | None]
     """Takes the function's arguments. `None` if the call must keep its slot."""
+    writes_file: bool = False
+    """True if an interruption would leave a truncated file."""
 
     def find(self, module: types.ModuleType) -> types.FunctionType | None:
         member: object = module
@@ -216,9 +218,9 @@ FUNCTIONS: Final = (
     RemoteFunction("dask.array.core", "getter", _read_block),
     RemoteFunction("dask.array.core", "load_store_chunk", _write_block),
     RemoteFunction("dask.bytes.core", "read_block_from_file", _read_bytes),
-    RemoteFunction("dask.dataframe.io.csv", "_write_csv", _write_csv),
+    RemoteFunction("dask.dataframe.io.csv", "_write_csv", _write_csv, writes_file=True),
     RemoteFunction(_PARQUET, "ArrowDatasetEngine._read_table", _read_parquet),
-    RemoteFunction(_PARQUET, "ArrowDatasetEngine.write_partition", _write_parquet),
+    RemoteFunction(_PARQUET, "ArrowDatasetEngine.write_partition", _write_parquet, writes_file=True),
     RemoteFunction("dask.dataframe.dask_expr.io.parquet", "ReadParquetPyarrowFS._fragment_to_table", _read_fragment),
     RemoteFunction("odc.loader._builder", "_dask_loader_tyx", _read_scenes),
 )

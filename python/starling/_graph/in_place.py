@@ -26,6 +26,11 @@ def updates_remote_array(graph: TaskGraph) -> bool:
             # The task or its source has an unknown form.
             with contextlib.suppress(AttributeError, LookupError, ValueError):
                 accesses.update(_accesses_of(graph, node))
+    # The tasks of a concatenation read several arrays, so one example does not show them all.
+    for key, node in graph.nodes.items():
+        if type(key) is str and key.startswith("original-") and isinstance(node, DataNode):
+            with contextlib.suppress(AttributeError, LookupError, ValueError):
+                accesses.add((remote_access.remote_array_of(node.value), False))
     return any(array and (array, False) in accesses for array, writes in accesses if writes)
 
 

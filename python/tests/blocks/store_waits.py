@@ -277,6 +277,16 @@ def test_nothing_is_read_from_an_array_while_it_is_written(store):
     assert most_in_flight(store) == 1
 
 
+@pytest.mark.parametrize("order", [1, -1])
+def test_nothing_is_read_ahead_if_one_part_of_a_concatenation_is_written(store, order):
+    zarr.create_array(store.folder / "data/y", data=VALUES, chunks=(1, 400))
+    first, second = [open_array(store, "s3fs", name) for name in "xy"][::order]
+    with dask.annotate(speculative=False):
+        joined = da.concatenate([da.from_zarr(first)[:8], da.from_zarr(second)[8:]])
+        joined.store(open_array(store, "s3fs"), lock=False)
+    assert most_in_flight(store) == 1
+
+
 def test_a_retry_reads_again_and_only_its_own_chunk(client, store):
     result = through(lambda block: block, open_array(store))
     refusals = {"data/x/c/7/0": 403}
@@ -486,7 +496,8 @@ def test_cancelling_a_task_that_is_stuck_repeats_no_neighbour(client, store):
     assert sum("/c/" in request.path for request in store.requests) == 1
 
 
-def test_a_cancelled_upload_leaves_no_truncated_file(client, store):
+@pytest.mark.parametrize("options", [{}, {"float_format": str}], ids=["waits", "keeps its turn"])
+def test_a_cancelled_upload_leaves_no_truncated_file(client, store, options):
     folder = store.folder
 
     class SlowCell:
@@ -504,7 +515,8 @@ def test_a_cancelled_upload_leaves_no_truncated_file(client, store):
         with dask.annotate(speculative=False):
             neighbour = client.submit(da.core.getter, array, (0,))
         until(lambda: store.in_flight == 1)
-        upload = client.submit(_write_csv, pd.DataFrame({"v": ["first", SlowCell()]}), file, index=False, pure=False)
+        rows = pd.DataFrame({"v": ["first", SlowCell()]})
+        upload = client.submit(_write_csv, rows, file, index=False, pure=False, **options)
         until((folder / "writes").exists)
         upload.cancel()
         # A task gets time to finish before it is interrupted.

@@ -24,7 +24,14 @@ def _wrap(target: RemoteFunction, module: types.ModuleType) -> None:
     # With a release that lacks it, its tasks keep their slots.
     if function is not None:
         # Rules and records know a function by its identity.
-        patching.replace_code(function, functools.partial(_call, target))
+        patching.replace_code(function, functools.partial(_write_file if target.writes_file else _call, target))
+
+
+def _write_file(target: RemoteFunction, original: Callable[..., object], /, *args: object, **kwargs: object) -> object:
+    from starling._worker.store_waits.waiting import deferring_cancellation
+
+    with deferring_cancellation():
+        return _call(target, original, *args, **kwargs)
 
 
 def _call(target: RemoteFunction, original: Callable[..., object], /, *args: object, **kwargs: object) -> object:

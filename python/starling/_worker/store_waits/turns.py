@@ -57,6 +57,7 @@ class Task:
     has_turn: threading.Event = dataclasses.field(default_factory=threading.Event)
     cancelled_at: float | None = None
     is_speculative: bool = False
+    is_writing_file: bool = False
     history: depth.TaskHistory | None = None
     """Set from its first wait on, like the rest."""
     access: RemoteAccess | None = None
@@ -169,7 +170,7 @@ class Turns:
         """`interrupt` raises an exception in the task's thread, which must not be halfway through a change here."""
         with self._lock:
             task = self._find(number)
-            # A file that is closed after an exception uploads what it has so far. So a writer fails in `resume`.
+            # A file that is closed after an exception uploads what it has so far. So a writer fails afterwards.
             if task is None or not _is_writing(task):
                 interrupt()
             if task is not None:
@@ -276,6 +277,8 @@ def _wait_for_turn(task: Task) -> None:
 
 
 def _is_writing(task: Task) -> bool:
+    if task.is_writing_file:
+        return True
     return task.state is State.WAITING and task.access is not None and task.access.writes
 
 

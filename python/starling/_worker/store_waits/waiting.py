@@ -19,6 +19,7 @@ from starling._protocol import main_thread, pinned_results, task_keys
 from starling._worker.store_waits import depth, limits
 from starling._worker.store_waits.traffic import traffic
 from starling._worker.store_waits.turns import State, Task, Turns
+from starling.errors import FutureCancelledError
 
 SETTING: Final = "starling.overlap-io"
 _RUNNERS: Final = ("starling", "dask", "toolz", "contextlib")
@@ -49,6 +50,22 @@ def requesting() -> Iterator[None]:
     finally:
         _requester.reset(task_token)
         task_context.requesting_thread.reset(thread_token)
+
+
+@contextlib.contextmanager
+def deferring_cancellation() -> Iterator[None]:
+    """A task that shares its process, and is cancelled during the block, fails only at the block's end."""
+    task = current_task()
+    if task is None:
+        yield
+        return
+    task.is_writing_file = True
+    try:
+        yield
+    finally:
+        task.is_writing_file = False
+    if task.cancelled_at is not None:
+        raise FutureCancelledError
 
 
 def is_requester_cancelled() -> bool:
