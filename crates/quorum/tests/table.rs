@@ -5,6 +5,7 @@ mod common;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use common::storage::MemoryStorage;
 use common::{Net, config, id, jobs_entry};
 use starling_core::ids::Term;
@@ -104,4 +105,31 @@ async fn a_damaged_row_is_fetched_from_another_member_or_not_served() {
     assert!(matches!(leader.scan_table("".into(), "z".into(), 100).await, Err(TableError::Damaged(_))));
     leader.write_table(term, vec![("c".into(), None)]).await.unwrap();
     assert_eq!(leader.scan_table("".into(), "z".into(), 100).await.unwrap().0.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scan_of_keys_continues_after_rows_without_an_intact_copy() {
+    let net = Net::default();
+    let storage = Arc::new(MemoryStorage::default());
+    let with_storage = QuorumConfig { table: Some(Arc::<MemoryStorage>::clone(&storage)), ..config(1) };
+    let leader = net.start_with(with_storage, Box::new(MemoryDisk::new())).await.unwrap();
+    leader.bootstrap().await.unwrap();
+    let term = leader.has_leader_lease().unwrap();
+    leader.create_table(term).await.unwrap();
+    let written = ["a", "b", "c", "d"];
+    leader.write_table(term, written.map(|key| (key.into(), Some("1".into()))).into()).await.unwrap();
+    sleep(Duration::from_secs(20)).await;
+    storage.damage("b");
+    storage.damage("c");
+
+    for page_bytes in [1, 100] {
+        let mut found: Vec<Bytes> = Vec::new();
+        let mut after = Some(Bytes::new());
+        while let Some(start) = after {
+            let (keys, limit) = leader.scan_table_keys(start, "z".into(), page_bytes).await.unwrap();
+            found.extend(keys);
+            after = limit;
+        }
+        assert_eq!(found, written.map(Bytes::from));
+    }
 }

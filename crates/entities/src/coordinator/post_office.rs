@@ -146,10 +146,10 @@ pub(super) async fn run(coordinator: &Coordinator) {
         let mut after =
             Some(Bytes::from_static(INBOXES.0)).filter(|_| coordinator.state.lock().mail.counts().posts > 0);
         while let Some(start) = after.take()
-            && let Ok((rows, limit)) =
-                coordinator.quorum.scan_table(start, Bytes::from_static(INBOXES.1), PAGE_BYTES).await
+            && let Ok((keys, limit)) =
+                coordinator.quorum.scan_table_keys(start, Bytes::from_static(INBOXES.1), PAGE_BYTES).await
         {
-            let mut receivers: Vec<EntityId> = rows.iter().filter_map(|(key, _)| parse_inbox_key(key)).collect();
+            let mut receivers: Vec<EntityId> = keys.iter().filter_map(|key| parse_inbox_key(key)).collect();
             receivers.dedup();
             // The rest of the last inbox is skipped.
             let last_end = receivers.last().map(|last| inbox_key(&last.type_name, &last.key, MessageId::MAX));

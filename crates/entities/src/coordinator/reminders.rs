@@ -37,7 +37,7 @@ pub(super) async fn run(coordinator: &Coordinator) {
             // The time was set back.
             cursor = Bytes::from_static(DUE_PREFIX);
         }
-        let (rows, limit) = match coordinator.quorum.scan_table(cursor.clone(), end, SCAN_BYTES).await {
+        let (due_keys, limit) = match coordinator.quorum.scan_table_keys(cursor.clone(), end, SCAN_BYTES).await {
             Ok(scanned) => scanned,
             Err(error) => {
                 tracing::error!(%error, "reminders are delayed");
@@ -46,12 +46,12 @@ pub(super) async fn run(coordinator: &Coordinator) {
             }
         };
         let state = coordinator.state.lock();
-        for entity in rows.iter().filter_map(|(key, _)| parse_due_key(key)) {
+        for entity in due_keys.iter().filter_map(|key| parse_due_key(key)) {
             state.wake_for_reminders(entity, now_ms);
         }
         if limit.is_none() && Instant::now() >= rescan_at {
             (cursor, rescan_at) = (Bytes::from_static(DUE_PREFIX), Instant::now() + RESCAN_INTERVAL);
-        } else if let Some(last) = limit.or_else(|| rows.last().map(|(key, _)| key.clone())) {
+        } else if let Some(last) = limit.or_else(|| due_keys.last().cloned()) {
             cursor = last;
         }
     }
@@ -93,11 +93,15 @@ async fn wake_distant(coordinator: &Coordinator) -> Result<usize, TableError> {
     let mut after = coordinator.state.lock().now_ms().map(due_bound);
     let mut count = 0;
     while let Some(start) = after {
-        let (rows, limit) = quorum.scan_table(start, due_bound(u64::MAX), SEARCH_KEY_BYTES).await?;
-        let mut entities: Vec<EntityId> = rows.iter().filter_map(|(key, _)| parse_due_key(key)).collect();
+        let (due_keys, limit) = quorum.scan_table_keys(start, due_bound(u64::MAX), SEARCH_KEY_BYTES).await?;
+        let mut entities: Vec<EntityId> = due_keys.iter().filter_map(|key| parse_due_key(key)).collect();
         while !entities.is_empty() {
             let keys = entities.iter().map(|entity| record_key(&entity.type_name, &entity.key)).collect();
-            let records = quorum.read_table(keys, SEARCH_RECORD_BYTES).await?;
+            let records = match quorum.read_table(keys, SEARCH_RECORD_BYTES).await {
+                // The error concerns only the first entity.
+                Err(TableError::Damaged(_)) => vec![None],
+                records => records?,
+            };
             let now_ms = coordinator.state.lock().now_ms().unwrap_or(u64::MAX);
             for (entity, row) in entities.drain(..records.len()).zip(records) {
                 let record = row.and_then(|row| Record::decode(&row).ok()).unwrap_or_default();

@@ -129,6 +129,31 @@ impl Quorum {
         self.read_verified(move |table| table.scan(&after, Some(&end), bytes_max)).await
     }
 
+    /// As [`scan_table`](Quorum::scan_table), without the values. A damaged row that cannot be repaired ends the page
+    /// instead of failing it. Its key is included, and may itself be damaged, so use the keys only as hints.
+    pub async fn scan_table_keys(
+        &self,
+        after: Bytes,
+        mut end: Bytes,
+        bytes_max: usize,
+    ) -> Result<(Vec<Bytes>, Option<Bytes>), TableError> {
+        let mut damaged: Option<Bytes> = None;
+        let (rows, limit) = loop {
+            match self.scan_table(after.clone(), end.clone(), bytes_max).await {
+                Err(TableError::Damaged(error)) => {
+                    damaged = damaged_key(&error).filter(|key| *key > after && *key < end);
+                    end = damaged.clone().ok_or(TableError::Damaged(error))?;
+                }
+                page => break page?,
+            }
+        };
+        let mut keys: Vec<Bytes> = rows.into_iter().map(|(key, _)| key).collect();
+        if limit.is_none() {
+            keys.extend(damaged.clone());
+        }
+        Ok((keys, limit.or(damaged)))
+    }
+
     async fn read_verified<T: Send + 'static>(
         &self,
         read: impl Fn(&Table) -> io::Result<T> + Clone + Send + 'static,
