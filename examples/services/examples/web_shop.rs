@@ -77,6 +77,9 @@ impl Handler<Transfer> for Cart {
     type Reply = Result<usize, EntityError>;
 
     async fn handle(&mut self, Transfer(friend): Transfer, context: &mut Context<Cart>) -> Self::Reply {
+        if self.items.is_empty() {
+            return Ok(0);
+        }
         // The post is stored together with the empty cart. After a `send`, a crash could leave the items in both.
         context.post(&context.entity::<Cart>(friend), Receive(self.items.clone()))?;
         Ok(std::mem::take(&mut self.items).len())

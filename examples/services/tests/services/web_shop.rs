@@ -197,9 +197,12 @@ fn transfers_neither_lose_nor_double_items_while_nodes_are_killed_stopped_and_wi
         }
         wait_for_progress();
     });
+    let stopped_at = Instant::now();
     wait_until("each item is in one cart", || {
         let mut items = Vec::from_iter((0..USERS).flat_map(|user| shop.items(0, user).unwrap()));
         items.sort_by_key(|item| item.parse::<usize>().unwrap());
+        // After a failure, this tells slow reads from missing or doubled items.
+        eprintln!("after {:?}, the carts have {items:?}", stopped_at.elapsed());
         items.into_iter().eq((0..USERS).map(|user| user.to_string()))
     });
 }
