@@ -118,6 +118,14 @@ PATCHES: Final[dict[str, Patch]] = {
         before=(2026, 1),
         in_place=True,
     ),
+    # Dask's own check looks for a client of `distributed`.
+    "memory_store": Patch(
+        "dask.array.core:to_zarr",
+        "refuses a store in the client's memory",
+        "a write to a Zarr store in the client's memory is lost without an error",
+        "arr, url, ..., compute",
+        in_place=True,
+    ),
     # This time is spent before there is a graph.
     "chunk_offsets": Patch(
         "dask.utils:_cumsum.__wrapped__",

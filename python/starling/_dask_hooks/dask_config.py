@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
+from starling._core import open_clients
 from starling._dask_compat import held_files, import_hooks, patching, releases, remote_netcdf
 from starling._dask_hooks import (
     allocations,
@@ -18,6 +19,7 @@ from starling._dask_hooks import (
     dask_clients,
     entry_points,
     file_locks,
+    memory_stores,
     numbagg_compiler,
     persisted_arguments,
 )
@@ -57,7 +59,8 @@ def install_patches() -> None:
     """Wraps the functions, now or when their packages are imported."""
     patching.modify("named_schedulers", lambda schedulers: schedulers.setdefault("starling", _Scheduler()))
     patching.attach_all(allocations.WRAPPERS | entry_points.WRAPPERS | file_locks.WRAPPERS)
-    patching.attach_all(chunk_offsets.WRAPPERS | persisted_arguments.WRAPPERS)
+    patching.attach_all(memory_stores.WRAPPERS | persisted_arguments.WRAPPERS)
+    patching.attach_all(chunk_offsets.WRAPPERS, lambda: open_clients.are_open)
     held_files.install(is_worker=False)
     remote_netcdf.install()
     numbagg_compiler.install()

@@ -167,3 +167,15 @@ def test_a_write_with_gzip_stores_its_chunks_under_the_lock(tmp_path, monkeypatc
         compute(da.store(da.ones(8, chunks=4), target, lock=lock, compute=False))
     assert (counts["write"], were_locked, lock.locked()) == (2, [True] * 4, False)
     assert (target[:] == 1).all()
+
+
+def test_a_write_into_the_clients_memory_is_refused(client, tmp_path):
+    ones = da.ones(4, chunks=2)
+    in_memory = zarr.zeros(4, chunks=2)
+    with dask.config.set(scheduler=client):
+        for target in (in_memory, zarr.storage.MemoryStore(), {}):
+            with pytest.raises(RuntimeError, match="this process's memory"):
+                ones.to_zarr(target)
+        ones.to_zarr(str(tmp_path / "ones"))
+        ones.to_zarr(in_memory, compute=False).compute(scheduler="sync")
+    assert in_memory[:].tolist() == zarr.open_array(tmp_path / "ones")[:].tolist() == [1] * 4

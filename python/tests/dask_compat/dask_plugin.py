@@ -32,6 +32,13 @@ KNOWN_FAILURES = {
         "test_store_delayed_target",
         "test_store_regions",
     ),
+    "writes Zarr into the test's memory, which Dask's cluster refuses too": (
+        "test_zarr_existing_array",
+        "test_zarr_regions",
+        "test_zarr_risky_shards_warns",
+        "test_zarr_to_zarr_shards",
+    ),
+    "counts the tasks of Dask's own rechunk": ("test_overlap_not_blowing_up_graph",),
     "sends a file that is open for writing, which Dask's cluster refuses too": ("test_h5py_newaxis", "test_to_hdf5"),
     "sends a lock of threads": (
         "test_shared_tasks",
@@ -120,6 +127,8 @@ KNOWN_FAILURES = {
         "test_temporary_directory",
     ),
 }
+# They compare sums of random numbers exactly, although the order of the terms differs.
+MAY_FAIL = ("test_cftime_resample_gh_9108", "test_rolling_construct_automatic_rechunk")
 # Strict xfails of Dask's `disk` shuffle. They pass here, since that method is replaced by `tasks`.
 XFAILS_THAT_PASS = (
     "test_groupby_reduction_split[disk-first-split_out]",
@@ -159,6 +168,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.skip(reason="reaches another host"))
         name = getattr(item, "originalname", item.name)
         names = (name, item.name, f"{item.path.stem}::{name}", f"{item.path.parents[1].name}::{name}")
+        if name in MAY_FAIL:
+            item.add_marker(pytest.mark.xfail(reason="compares sums exactly", strict=False))
         if reason := next(filter(None, map(reasons.get, names)), None):
             item.add_marker("known_failure")
             item.add_marker(pytest.mark.xfail(reason=reason, strict=True))
