@@ -21,7 +21,8 @@ Id,PostTypeId,Body,CreationDate,Score,Tags
 1,1,Why?,2020-01-02 10:00,7,<rust>
 2,2,Because.,2020-01-02 11:00,3,
 """
-*DEMOS, TEST, PIP_INSTALL, ACTIVATE_DEMO = README["Try it"].commands()
+DEMO, TEST, *OWN_DEMOS, PIP_INSTALL, ACTIVATE_DEMO = README["Try it"].commands()
+DEMOS = [DEMO, *OWN_DEMOS]
 
 
 def pytest_generate_tests(metafunc):
@@ -69,7 +70,7 @@ def test_no_section_with_commands_is_left_out():
     def headings(page):
         return [heading for heading, section in page.items() if section.blocks("sh") or section.blocks("python")]
 
-    assert headings(README) == ["Try it", "A cluster", "In Rust", "Actors in a service"]
+    assert headings(README) == ["Try it", "A cluster"]
     assert headings(PYTHON_PAGE) == ["Install", "Run functions", "Use Dask's collections", "Start three nodes"]
     assert headings(RUST_PAGE) == ["An example", "Install", "A first query", "A first cluster", "With your own tasks"]
     assert TEST == "./test", "CI runs the steps of this command"

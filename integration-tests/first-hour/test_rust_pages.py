@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from pages import README, ROOT, RUST_PAGE
+from pages import README, ROOT, RUST_PAGE, read_page
 
 
 @pytest.fixture
@@ -16,14 +16,13 @@ def in_profile(pytestconfig):
 
 
 def test_the_example(machine, clone):
-    (command,) = README["In Rust"].commands()
-    assert RUST_PAGE["An example"].commands() == [command]
+    (command,) = RUST_PAGE["An example"].commands()
     machine.folder = clone
     assert "mean score" in machine.build(command)
 
 
 def test_the_web_shop_survives_a_kill(machine, clone):
-    build, script = README["Actors in a service"].block("sh").split(" && ", 1)
+    build, script = read_page("docs/entities.md")["An example"].block("sh").split(" && ", 1)
     start, requests = script.split('# Wait until all three log "the node is ready".')
     machine.folder = clone
     machine.build(build)
