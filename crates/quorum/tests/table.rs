@@ -118,6 +118,7 @@ async fn a_scan_of_keys_continues_after_rows_without_an_intact_copy() {
     leader.create_table(term).await.unwrap();
     let written = ["a", "b", "c", "d"];
     leader.write_table(term, written.map(|key| (key.into(), Some("1".into()))).into()).await.unwrap();
+    // The paused clock passes the next flush, which moves the rows into the storage.
     sleep(Duration::from_secs(20)).await;
     storage.damage("b");
     storage.damage("c");

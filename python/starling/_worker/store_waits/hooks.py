@@ -6,6 +6,7 @@ import functools
 import types
 from collections.abc import Callable
 
+from starling._core import task_context
 from starling._dask_compat import import_hooks, patching, remote_access
 from starling._dask_compat.remote_access import RemoteFunction
 from starling._protocol import main_thread
@@ -28,6 +29,10 @@ def _wrap(target: RemoteFunction, module: types.ModuleType) -> None:
 
 
 def _write_file(target: RemoteFunction, original: Callable[..., object], /, *args: object, **kwargs: object) -> object:
+    slot = task_context.process_slot
+    if slot is None or slot.turns is None:
+        # The task is alone in its process.
+        return _call(target, original, *args, **kwargs)
     from starling._worker.store_waits.waiting import deferring_cancellation
 
     with deferring_cancellation():
