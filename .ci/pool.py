@@ -28,6 +28,11 @@ class Deadline(NamedTuple):
     end: float
     hang_seconds: float
     """A step that is stopped after running for so long has failed. Otherwise it was only late."""
+    reserved_seconds: Mapping[Step, float] = {}
+    """The time that each regular step still needs, unless it has ended."""
+
+    def allows_start(self, unfinished: Sequence[Step]) -> bool:
+        return time.monotonic() + sum(self.reserved_seconds.get(step, 0) for step in unfinished) < self.start
 
 
 class RunningStep:
@@ -121,8 +126,9 @@ def run_steps(steps: Sequence[Step], deadlines: Mapping[Step, Deadline]) -> list
     not_passed = {step.name for step in steps}
     try:
         while True:
-            waiting = [step for step in waiting if step not in deadlines or time.monotonic() < deadlines[step].start]
-            ready = [step for step in waiting if not_passed.isdisjoint(step.needs)]
+            unfinished = waiting + [each.step for each in running]
+            in_time = [step for step in waiting if step not in deadlines or deadlines[step].allows_start(unfinished)]
+            ready = [step for step in in_time if not_passed.isdisjoint(step.needs)]
             for step in steps_to_start(ready, [each.step for each in running]):
                 waiting.remove(step)
                 running.append(RunningStep(step))

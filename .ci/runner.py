@@ -26,7 +26,7 @@ CACHE = ROOT / ".ci/cache"
 BUSY_CORES = 1.9
 """How many of 2 cores a run keeps busy, on average."""
 PLANNED_END_MINUTE = 75
-"""An optional step starts only if its recorded time ends before this."""
+"""An optional step starts only if its recorded time, and that of the unfinished regular steps, ends before this."""
 FORCED_END_MINUTE = 84
 """One that is slower than its record is stopped here, so that a run ends within the 90 minutes that CI allows."""
 INSTALLATION_SECONDS = 15 * 60
@@ -109,11 +109,13 @@ def find_deadlines(steps: Sequence[Step]) -> dict[Step, Deadline]:
     elapsed = time.time() - float(os.environ.get("STARLING_CI_STARTED") or time.time())
     started = time.monotonic() - elapsed
     recorded = times.read(times.COMMITTED)
+    reserved_seconds = {step: recorded[step.name].cpu / BUSY_CORES for step in steps if not step.paths}
     return {
         step: Deadline(
             start=started + 60 * PLANNED_END_MINUTE - recorded[step.name].wall,
             end=started + 60 * FORCED_END_MINUTE,
             hang_seconds=2 * recorded[step.name].wall + INSTALLATION_SECONDS,
+            reserved_seconds=reserved_seconds,
         )
         for step in steps
         if step.paths

@@ -78,6 +78,15 @@ def test_an_optional_step_starts_only_if_its_recorded_time_ends_before_minute_75
     assert left_out.split()[:2] == ["long", "Tests:"]
 
 
+def test_an_optional_step_takes_no_time_that_the_regular_ones_may_need(monkeypatch, tmp_path: Path) -> None:
+    times.COMMITTED.write_text("step wall cpu\nregular 1 9000\noptional 60 1\n")
+    monkeypatch.setenv("STARLING_CI_STARTED", str(time.time()))
+    regular = Step("regular", "", f"sleep 1; touch {tmp_path}/first")
+    optional = Step("optional", "", f"mv {tmp_path}/first {tmp_path}/second", paths=("docs",))
+    assert runner.run([regular, optional], {}, Records(None), is_planned=True)
+    assert (tmp_path / "second").exists()
+
+
 @pytest.mark.parametrize(("hang_seconds", "verdicts"), [(600, []), (0, ["FAILED"])])
 def test_an_optional_step_that_overruns_is_stopped_and_fails_if_it_hangs(hang_seconds, verdicts) -> None:
     step = Step("endless", "", "sleep 600")
