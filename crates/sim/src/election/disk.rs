@@ -66,17 +66,6 @@ impl SimDisk {
         self.state().latency
     }
 
-    /// Another disk with the same files.
-    pub(crate) fn copy(&self) -> io::Result<SimDisk> {
-        let mut copy = SimDisk::default();
-        for name in ["vote", "log", "snapshot", "acknowledged", "halted"] {
-            if let Some(content) = self.files.clone().read(name)? {
-                copy.files.replace(name, &content)?;
-            }
-        }
-        Ok(copy)
-    }
-
     /// Returns true if a crash is scheduled.
     pub(crate) fn is_armed(&self) -> bool {
         self.state().writes_left.is_some()

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use starling_core::ids::NodeId;
 use starling_entities::embed::{EntityService, ServiceConfig};
 use starling_quorum::{Quorum, QuorumConfig, Rank};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::environment::{Connections, Process, SimEnvironment};
 use super::history::History;
@@ -33,10 +33,17 @@ pub(super) struct SimNode {
 
 pub(super) struct RunningNode {
     pub(super) process: Arc<Process>,
-    pub(super) started_at: Instant,
     pub(super) service: EntityService,
     pub(super) quorum: Option<Quorum>,
     site_service: Arc<Mutex<Option<EntityService>>>,
+}
+
+impl RunningNode {
+    pub(super) fn kill(&self) {
+        self.process.kill();
+        self.service.close();
+        self.site_service.lock().take();
+    }
 }
 
 pub(super) struct EntityCluster {
@@ -113,6 +120,20 @@ impl EntityCluster {
             self.net.attach(node.id, node.incarnation, started.clone());
             quorum = Some(started);
         }
+        let running = self.start_process(number, quorum, history);
+        let node = &mut self.nodes[number];
+        self.connections.listen(node.id, running.service.clone(), running.quorum.clone());
+        Ok(node.running.insert(running))
+    }
+
+    /// Starts a process with the identity of a node. It opens connections, but accepts none yet.
+    pub(super) fn start_process(
+        &self,
+        number: usize,
+        quorum: Option<Quorum>,
+        history: &Arc<Mutex<History>>,
+    ) -> RunningNode {
+        let node = &self.nodes[number];
         let (process, connections) = (Process::start(), self.connections.clone());
         let environment =
             SimEnvironment { node: node.id, process: Arc::clone(&process), connections, skew_ms: node.skew_ms };
@@ -127,17 +148,14 @@ impl EntityCluster {
         config.resources.insert(self.connections.clock);
         let service = EntityService::start(Box::new(environment), config);
         *site_service.lock() = Some(service.clone());
-        self.connections.listen(node.id, service.clone(), quorum.clone());
-        Ok(node.running.insert(RunningNode { process, started_at: Instant::now(), service, quorum, site_service }))
+        RunningNode { process, service, quorum, site_service }
     }
 
     /// Kills a node, which loses its memory.
     pub(super) async fn crash(&mut self, number: usize) {
         let node = &mut self.nodes[number];
         let Some(running) = node.running.take() else { return };
-        running.process.kill();
-        running.service.close();
-        running.site_service.lock().take();
+        running.kill();
         node.disk.unmount();
         drop(node.table.open());
         self.net.detach(node.id);

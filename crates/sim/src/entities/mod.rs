@@ -58,7 +58,9 @@ mod tests {
     #[test]
     fn sick_and_cloned_machines_are_survived() {
         let report = run_on_paused_clock(run(0, Scenario::Sickness, true, None)).unwrap();
-        for name in ["hung-disk", "resignation", "slow-disk", "flipped-bits", "row-repair", "clone", "restore"] {
+        let faults = ["hung-disk", "slow-disk", "flipped-bits", "clone", "restore"];
+        let effects = ["resignation", "row-repair", "answer-to-clone"];
+        for name in faults.into_iter().chain(effects) {
             assert!(report.contains_key(name), "{name} was not exercised: {report:?}");
         }
         assert!(!report.contains_key("damaged"), "{report:?}");

@@ -243,7 +243,7 @@ impl EntityRun {
             (66..69, Some(_)) if node.may_vote => self.hang_disk(number).await?,
             (69..72, Some(_)) if node.may_vote => self.slow_disks(number),
             (72..76, Some(_)) if node.may_vote => self.flip_bits(number),
-            (76..78, Some(_)) if node.may_vote => self.clone_machine(number).await?,
+            (76..78, Some(_)) => self.clone_machine(number).await?,
             (78..84, _) => self.jump_clock(number),
             (100.., _) => self.operate(number, (choice - 100) * 2).await?.unwrap_or("nothing"),
             _ => {

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use starling_membership::Process;
-use starling_quorum::{Quorum, QuorumConfig, View};
+use starling_quorum::View;
 
 use super::operations::back_up;
 use super::run::EntityRun;
-use crate::election::net::NetworkPort;
+use super::workload::{Journal, Read, call_entities};
+use crate::rng::Rng;
 
 /// The time in which a hung disk must be noticed, and a leader with healthy followers must have resigned.
 const DETECTION_TIME: Duration = Duration::from_secs(11);
@@ -75,26 +75,30 @@ impl EntityRun {
         (0..node.table.take_repairs()).for_each(|_| self.history.lock().count("row-repair"));
     }
 
-    /// Starts a second quorum on a copy of a node's disk, which meets the others a while later. The simulation has no
-    /// mesh, so this applies the mesh's rule.
+    /// Runs a second host with its callers under a node's identity, until the mesh would refuse it. Both processes
+    /// reach the leader, which is worse than what the mesh allows. The copy does not vote.
     pub(super) async fn clone_machine(&mut self, number: usize) -> Result<&'static str, String> {
-        let node = &self.cluster.nodes[number];
-        let disk = node.disk.copy().map_err(|error| error.to_string())?;
-        let table = node.table.copy();
-        let config = QuorumConfig { table: Some(Arc::new(table.open())), ..QuorumConfig::new(node.id) };
-        // The network drops the requests of any incarnation but the attached one.
-        let port = NetworkPort { net: self.cluster.net.clone(), node: node.id, incarnation: 0 };
-        let copy = Quorum::start_on(config, Arc::new(port), Box::new(disk.mount())).await;
-        let copy = copy.map_err(|error| format!("the copy of node {number} does not start: {error}"))?;
-        let uptime = Duration::from_millis(self.rng.between(100, 3_000));
-        self.advance(uptime).await?;
-        copy.shutdown().await;
-
-        let Some(running) = &self.cluster.nodes[number].running else { return Ok("nothing") };
-        let original = Process { id: self.rng.bits(), uptime: running.started_at.elapsed() };
-        if !original.outranks(Process { id: self.rng.bits(), uptime }) {
-            return Err(format!("node {number} was displaced by its copy"));
-        }
-        Ok("clone")
+        let copy = self.cluster.start_process(number, None, &self.history);
+        let callers = call_entities(
+            copy.service.entities().clone(),
+            self.cluster.nodes[number].is_upgraded,
+            self.rng.bits(),
+            Arc::clone(&self.history),
+            Rng::new(self.rng.bits()),
+        );
+        copy.process.spawn(callers.boxed());
+        // An answer shows that the copy has taken part.
+        let journal = copy.service.entities().entity::<Journal>("0");
+        let history = Arc::clone(&self.history);
+        let probe = async move {
+            if journal.send(Read).await.is_ok() {
+                history.lock().count("answer-to-clone");
+            }
+        };
+        copy.process.spawn(probe.boxed());
+        let lifetime = Duration::from_millis(self.rng.between(2_000, 6_000));
+        let outcome = self.advance(lifetime).await;
+        copy.kill();
+        outcome.map(|()| "clone")
     }
 }

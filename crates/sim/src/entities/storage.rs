@@ -16,7 +16,7 @@ use crate::rng::Rng;
 #[derive(Clone, Debug, Default)]
 pub(super) struct SimTable(Arc<Mutex<TableState>>);
 
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 struct TableState {
     /// The rows as they were written.
     rows: BTreeMap<Bytes, Bytes>,
@@ -83,11 +83,6 @@ impl SimTable {
 
     pub(super) fn take_repairs(&self) -> u64 {
         std::mem::take(&mut self.0.lock().repairs)
-    }
-
-    /// Another table with the same content.
-    pub(super) fn copy(&self) -> SimTable {
-        SimTable(Arc::new(Mutex::new(TableState { transfers: 0, ..self.0.lock().clone() })))
     }
 
     /// The number of times that it was replaced by a leader's table.
