@@ -2,9 +2,11 @@
 
 import collections
 import contextlib
+import functools
 import itertools
 import json
 import os
+import pickle
 import signal
 import sqlite3
 import threading
@@ -88,6 +90,9 @@ def expect_overlap(store, method="GET"):
     is_holding = threading.Event()
 
     def intercept(request):
+        # All tasks of Icechunk wait for one download of these.
+        if "/snapshots/" in request.path or "/manifests/" in request.path:
+            return
         if request.method == method and next(numbers) == 0:
             is_holding.set()
             overlapped.wait(20)
@@ -189,6 +194,60 @@ def test_the_reads_of_each_format_overlap(store, job):
     with dask.annotate(speculative=False):
         np.testing.assert_array_equal(np.ravel(result.compute()), VALUES.ravel())
     assert overlapped.is_set()
+
+
+def test_tasks_share_a_read_only_session_of_icechunk_and_see_a_later_commit(client, store):
+    result = icechunk_job(store)
+    store.requests.clear()
+    with dask.annotate(speculative=False):
+        np.testing.assert_array_equal(result.compute(), VALUES)
+    assert 0 < sum("manifests" in request.path for request in store.requests) < result.npartitions
+
+    def write_row(target, row):
+        zarr.open_array(target)[row] = 0
+        return np.flatnonzero(zarr.open_array(target)[:, 0] == 0).tolist()
+
+    def read_corner(source):
+        return zarr.open_array(source, mode="r")[0, 0]
+
+    repository = icechunk.Repository.open(icechunk.local_filesystem_storage(str(store.folder / "data/ice")))
+    session = repository.writable_session("main")
+    fork = session.fork()
+    assert [client.submit(write_row, fork.store, row, pure=False).result() for row in (0, 4)] == [[0], [4]]
+    assert client.submit(read_corner, repository.readonly_session("main").store, pure=False).result() == 1
+    write_row(session.store, 0)
+    session.commit("second")
+    assert client.submit(read_corner, repository.readonly_session("main").store, pure=False).result() == 0
+
+
+def icechunk_credentials():
+    return icechunk.S3StaticCredentials(CREDENTIAL, CREDENTIAL)
+
+
+def test_a_session_of_icechunk_with_a_function_for_credentials_is_not_shared(client, store):
+    icechunk_job(store)
+    place = {"endpoint_url": store.url, "allow_http": True, "force_path_style": True, "region": "us-east-1"}
+    storage = icechunk.s3_storage(bucket="data", prefix="ice", get_credentials=icechunk_credentials, **place)
+    pickled = pickle.dumps(icechunk.Repository.open(storage).readonly_session("main").store)
+    assert client.submit(lambda: pickle.loads(pickled)._store is not pickle.loads(pickled)._store).result()
+
+
+def test_tasks_share_an_obstore_only_if_it_is_an_input_with_the_same_settings_and_environment(client, store):
+    create = functools.partial(obstore.store.S3Store, "data", endpoint=store.url, access_key_id=CREDENTIAL)
+
+    def is_new(source):
+        seen = vars(get_worker()).setdefault("stores_of_test", [])
+        seen.append(source)
+        return not any(earlier is source for earlier in seen[:-1])
+
+    def gets_new(source):
+        return client.submit(is_new, source, pure=False).result()
+
+    first, second = create(secret_access_key="a"), create(secret_access_key="b")
+    assert [gets_new(first), gets_new(first), gets_new(second)] == [True, False, True]
+    client.submit(lambda: os.environ.update(TOKEN_OF_TEST="renewed")).result()
+    assert gets_new(first)
+    assert client.submit(lambda: create(secret_access_key="a") is not create(secret_access_key="a")).result()
 
 
 def test_a_netcdf_file_is_downloaded_once_to_open_it_and_not_taken_for_its_successor(store):

@@ -10,7 +10,7 @@ from starling._core import task_context
 from starling._dask_compat import import_hooks, patching, remote_access
 from starling._dask_compat.remote_access import RemoteFunction
 from starling._protocol import main_thread
-from starling._worker.store_waits import clients
+from starling._worker.store_waits import clients, shared_stores
 
 
 @functools.cache
@@ -18,6 +18,7 @@ def install() -> None:
     for target in remote_access.FUNCTIONS:
         import_hooks.after_import(target.module, functools.partial(_wrap, target))
     clients.install()
+    shared_stores.install()
 
 
 def _wrap(target: RemoteFunction, module: types.ModuleType) -> None:
