@@ -7,12 +7,13 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Hashable
 from typing import NamedTuple
 
+from starling._blocks.graph.program_layers import ProgramLayer
 from starling._blocks.graph.purity import is_known_call
 from starling._blocks.program import Program, run_program
 from starling._dask_compat.effects import Effect, EffectFinder
 from starling._dask_compat.flat_tasks import FlatTask, Kind, flatten_task
 from starling._dask_compat.graphs import TASK_CLASSES, Alias
-from starling._dask_compat.lazy_tasks import LazyTask
+from starling._dask_compat.lazy_tasks import LayerTask, LazyTask
 from starling._graph.graph import Key, TaskGraph, layer_of
 
 
@@ -54,6 +55,8 @@ class Tasks:
         examples = {key[0]: key for key in self.graph.nodes if type(key) is tuple and key}
         layers = set()
         for layer, key in examples.items():
+            if _is_known_program(self.graph.nodes[key]):
+                continue
             described = self.describe(key)
             if described is not None and not described.is_known:
                 layers.add(layer)
@@ -94,6 +97,11 @@ class Tasks:
     @functools.cached_property
     def widths(self) -> Counter[Hashable]:
         return Counter(map(layer_of, self.inputs))
+
+
+def _is_known_program(node: object) -> bool:
+    """A grouped reduction has thousands of such layers, whose calls the compiler has examined already."""
+    return type(node) is LayerTask and isinstance(node.layer, ProgramLayer) and node.layer.code.is_known
 
 
 def _changes_nothing(task: FlatTask) -> bool:
