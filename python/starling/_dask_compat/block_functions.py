@@ -13,7 +13,6 @@ from starling._dask_compat.releases import Version, format_version, name_release
 from starling._protocol.function_pickles import global_names
 
 SHUFFLE_MODULE: Final = "dask.array._shuffle"
-TASK_SPEC_MODULE: Final = "dask._task_spec"
 
 VERSIONS: Final[dict[str, tuple[Version, Version]]] = {
     "dask": ((2025, 4), (2028,)),

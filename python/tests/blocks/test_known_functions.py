@@ -2,6 +2,8 @@
 
 import dataclasses
 import functools
+import subprocess
+import sys
 
 import numpy as np
 import pytest
@@ -58,3 +60,19 @@ def test_a_wrapper_with_a_known_name_is_not_trusted():
     assert record_of(functools.wraps(core.getter)(lambda: None)) is None
     writer = record_of(functools.wraps(core.load_store_chunk)(lambda: None))
     assert (writer.access, writer.changes_arguments, writer.rule) == (Access.WRITES, True, None)
+
+
+def test_only_functions_of_arrays_load_the_rules_and_each_of_them_does():
+    program = """
+import operator, sys, numpy, starling._blocks.passes
+from starling._dask_compat.known_functions import record_of, registry
+
+assert record_of(operator.add) and not record_of(print)
+assert "starling._blocks.rules" not in sys.modules
+early = set(registry._records)
+assert record_of(numpy.sum)
+for record in registry.all_records():
+    if record.name not in early:
+        assert all(module.startswith(registry.ARRAY_MODULES) for module in record.modules or [""]), record.name
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)

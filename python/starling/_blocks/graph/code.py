@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+import starling._blocks.rules  # noqa: F401 - adds the rules to the records of operators
 from starling._blocks.graph.direct_calls import direct_calls
 from starling._blocks.graph.purity import is_known_call, parts_of
 from starling._blocks.program import UNKNOWN_USES, Call

@@ -13,7 +13,7 @@ from starling._blocks.engine.lazy import Array, Block, DType, Lazy, Operation, a
 from starling._blocks.engine.passes import force, try_force
 from starling._blocks.rules.declaring import Original, example, pure
 from starling._dask_compat import block_functions
-from starling._dask_compat.known_functions import Example, Role, Rule
+from starling._dask_compat.known_functions import Example, Role, Rule, add_rule, operators
 
 OPERATORS: Final[dict[str, np.ufunc]] = {
     "abs": np.absolute,
@@ -127,9 +127,8 @@ _deferring: Final = functools.partial(Rule, only_defers=True)
 _elementwise: Final = functools.partial(pure, role=Role.KEEPS_SIZE)
 
 for _name in OPERATORS:
-    _elementwise("_operator", _name, _deferring(operator, _operands_example, broadcasts=True))
-_elementwise("_operator", "pos")
-_elementwise("_operator", "pow", _deferring(power, lambda _, block: example(block, 3)))
+    add_rule(operators.ELEMENTWISE[_name], _deferring(operator, _operands_example, broadcasts=True))
+add_rule(operators.ELEMENTWISE["pow"], _deferring(power, lambda _, block: example(block, 3)))
 _elementwise("dask.array.chunk", "astype", _deferring(astype, lambda _, block: example(block, astype_dtype="f8")))
 _elementwise("dask.array.reductions", "_sqrt", _deferring(sqrt, lambda _, block: example(block)))
 _elementwise("numpy", "clip", _deferring(clip, lambda _, block: example(block, 0.5, 2)), positional_max=3)

@@ -14,8 +14,8 @@ from starling._blocks.decline import require
 from starling._blocks.engine import lazy, passes, steps, unit_axes
 from starling._blocks.engine.lazy import Block, Lazy, LazyList, as_block
 from starling._blocks.rules.declaring import Original, example, pure
-from starling._dask_compat.block_functions import SHUFFLE_MODULE, TASK_SPEC_MODULE
-from starling._dask_compat.known_functions import Role, Rule
+from starling._dask_compat.block_functions import SHUFFLE_MODULE
+from starling._dask_compat.known_functions import Role, Rule, add_rule, operators
 
 
 def make_list(_: Original, *items: object, typ: object = None, constructor: object = None) -> LazyList:
@@ -91,17 +91,13 @@ def _concatenate(blocks: list[Block], grid: tuple[int, ...]) -> Block:
 
 _layout_rule: Final = functools.partial(Rule, is_worthwhile=False)
 
-pure(
-    TASK_SPEC_MODULE,
-    "_identity_cast",
+add_rule(
+    operators.IDENTITY_CAST,
     _layout_rule(make_list, lambda _, block: example(block, 1, typ=list), is_for_any_size=True),
-    role=Role.COLLECTS,
 )
-pure(
-    TASK_SPEC_MODULE,
-    "NestedContainer.to_container",
+add_rule(
+    operators.TO_CONTAINER,
     _layout_rule(make_list, lambda _, block: example(block, 1, constructor=list), is_for_any_size=True),
-    role=Role.COLLECTS,
 )
 pure(
     "dask.array.chunk",
@@ -127,7 +123,6 @@ pure(
 )
 
 # The other functions that move elements.
-pure("_operator", "getitem")
 pure(SHUFFLE_MODULE, "_getitem", role=Role.SELECTS)
 pure(SHUFFLE_MODULE, "concatenate_arrays")
 pure("dask.array.core", "_np_vindex")
@@ -137,8 +132,6 @@ pure("dask.array.core", "concatenate3")
 pure("dask.array.core", "finalize", role=Role.COLLECTS)
 pure("dask.array.overlap", "_trim")
 pure("dask.array.reshape", "_reshape_blockwise")
-pure("dask.utils", "M.reshape")
-pure("dask.utils", "M.transpose")
 pure("starling._shuffle.arrays.rechunk", "cut_pieces", role=Role.KEEPS_SIZE)
 pure("starling._shuffle.arrays.rechunk", "read_boxes", role=Role.KEEPS_SIZE)
 pure("starling._shuffle.arrays.rechunk", "write_block")

@@ -2,10 +2,11 @@
 
 Fusion, second copies, resuming and `explain` all read these records. That of a function with a native rule stands
 beside the rule, in `_blocks/rules/`. Those of readers and writers are in `file_functions.py`, since resuming needs them
-without NumPy. This package imports neither Dask nor NumPy.
+without NumPy, and those that frames share with arrays in `operators.py`.
+This package imports neither Dask nor NumPy.
 """
 
-from starling._dask_compat.known_functions import computing_functions, file_functions
+from starling._dask_compat.known_functions import computing_functions, file_functions, operators
 from starling._dask_compat.known_functions.record import (
     Access,
     Check,
@@ -44,6 +45,7 @@ __all__ = [
     "file_functions",
     "find_function",
     "known_name",
+    "operators",
     "record_of",
     "register",
     "register_with_numpy",

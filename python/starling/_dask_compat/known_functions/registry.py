@@ -13,6 +13,23 @@ from starling._dask_compat.known_functions.record import Access, KnownFunction, 
 UFUNC: Final = "numpy:ufunc"
 """The name of the record that all of NumPy's elementwise functions share."""
 
+ARRAY_MODULES: Final = (
+    "dask.array",
+    "flox",
+    "numbagg",
+    "numpy",
+    "scipy",
+    "starling._blocks",
+    "starling._dask_compat.known_functions",
+    "starling._shuffle.arrays",
+    "xarray",
+    "xclim",
+    "xgcm",
+    "xhistogram",
+    "xskillscore",
+)
+"""The prefixes of the modules whose records are loaded on demand. Frames and bags are spared that 0.1 s."""
+
 _records: Final[dict[str, KnownFunction]] = {}
 _loaders: Final[list[Callable[[], object]]] = []
 _found: Final[dict[int, tuple[str, object]]] = {}
@@ -29,12 +46,12 @@ def register(*records: KnownFunction) -> tuple[KnownFunction, ...]:
 
 
 def add_rule(record: KnownFunction, rule: Rule) -> None:
-    """Completes the record of a reader or a writer."""
+    """Completes the record of a reader, a writer or an operator."""
     _records[record.name] = dataclasses.replace(record, rule=rule)
 
 
 def register_with_numpy(load: Callable[[], object]) -> None:
-    """`load` imports modules that need NumPy and register records. It is called once the program has imported NumPy."""
+    """`load` imports modules that need NumPy and register records. It is called at the first function of arrays."""
     _loaders.append(load)
 
 
@@ -63,11 +80,11 @@ def record_of(function: Any) -> KnownFunction | None:
     entry = _found.get(id(function))
     if entry is not None:
         return _records[entry[0]]
-    _load_pending()
     kind = type(function)
     if kind.__name__ == "methodcaller" and kind.__module__ == "dask.utils":
         return _records.get(f"dask:M.{function.method}")
     if kind.__name__ == "ufunc" and kind.__module__ == "numpy":
+        _load_pending()
         is_elementwise = function.signature is None and function.nout == 1
         is_numpys = getattr(sys.modules["numpy"], function.__name__, None) is function
         if not (is_elementwise and is_numpys and UFUNC in _records):
@@ -82,6 +99,8 @@ def _record_of_member(function: object) -> KnownFunction | None:
     path = getattr(function, "__qualname__", getattr(function, "__name__", None))
     if type(module) is not str or type(path) is not str:
         return None
+    if _loaders and module.startswith(ARRAY_MODULES):
+        _load_pending()
     record = _records.get(f"{module.partition('.')[0]}:{path}")
     if record is None or (record.modules and module not in record.modules):
         return None
