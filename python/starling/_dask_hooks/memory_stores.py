@@ -18,8 +18,8 @@ def _guard_to_zarr(to_zarr: Callable[..., object], /, *args: object, **kwargs: o
     # Without `compute`, the program may still choose a local scheduler.
     if arguments["compute"] and _is_in_memory(arguments["url"]) and computes_on_cluster():
         raise RuntimeError(
-            "workers cannot write to a Zarr store in this process's memory: give `to_zarr` a path or a URL, or call it "
-            "within dask.config.set(scheduler='threads')"
+            "a distributed scheduler cannot write to a Zarr store in this process's memory: give `to_zarr` a path or a "
+            "URL, or call it within dask.config.set(scheduler='threads')"
         )
     return to_zarr(*args, **kwargs)
 
