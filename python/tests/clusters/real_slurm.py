@@ -157,15 +157,16 @@ with SLURMRunner() as runner, Client(runner) as client:
 
 
 RESUMED_PROGRAM = """
-import os, time, dask.dataframe as dd, pandas as pd
+import sys, time, dask.dataframe as dd, pandas as pd
 from dask.distributed import Client
 
 def costly(part):
-    # Four partitions use up an allocation, however fast the machine is.
-    with open("allocation-" + os.environ["SLURM_ARRAY_TASK_ID"], "a") as log:
-        if log.tell() == 4:
-            time.sleep(600)
-        log.write(".")
+    # Four partitions use up an allocation, however fast the machine is. The process counts them, since a file or a
+    # variable of the allocation would be an input that changes.
+    sys.partitions_begun = getattr(sys, "partitions_begun", 0) + 1
+    if sys.partitions_begun > 4:
+        time.sleep(600)
+    print("computed a partition", flush=True)
     return part * 2
 
 if __name__ == "__main__":
@@ -189,6 +190,6 @@ def test_a_write_continues_after_two_time_limits(monkeypatch: pytest.MonkeyPatch
         time.sleep(2)
     logs = [file.read_text() for file in sorted(Path().glob(f"slurm-{job}_*.out"))]
     assert ["DUE TO TIME LIMIT" in log for log in logs] == [True, True, False], logs
-    assert [file.read_text() for file in sorted(Path().glob("allocation-*"))] == ["...."] * 3, logs
+    assert [log.count("computed a partition") for log in logs] == [4, 4, 4], logs
     assert sorted(pd.read_parquet("out").x) == list(range(0, 48, 2))
     assert os.listdir("journal") == []
