@@ -30,6 +30,8 @@ securityContext:
   runAsNonRoot: true
   runAsUser: {{ .Values.userId | default 8786 | int64 }}
   runAsGroup: {{ .Values.groupId | default 8786 | int64 }}
+  # The image's working directory belongs to this group.
+  supplementalGroups: [8786]
   fsGroup: {{ .Values.groupId | default 8786 | int64 }}
   seccompProfile: {type: RuntimeDefault}
 {{- with .Values.image.pullSecrets }}
