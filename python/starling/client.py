@@ -31,7 +31,7 @@ from starling._clusters.deploy import connecting
 from starling._clusters.deploy.companion import Companion, startup_hooks
 from starling._clusters.takeover.connection import Takeover
 from starling._clusters.takeover.dask_cluster import ClientSetting, DaskCluster, take_over
-from starling._clusters.takeover.discovery import find_target
+from starling._clusters.takeover.discovery import find_configured_target, find_target, wait_for_file
 from starling._clusters.takeover.target import Target
 from starling._core import addresses, event_loop, open_clients, task_context, thread_context
 from starling._core.assignable import assignable_property
@@ -89,6 +89,7 @@ class Client(
         task's own cluster needs no secret, because the client uses the worker's connection. A ticket from
         `starling ticket` replaces both address and secret. A viewer ticket allows only read-only calls. Given a
         cluster or client of Dask, such as dask-gateway's, or the address of its scheduler, Starling runs inside it.
+        The default is a Dask cluster that `DASK_SCHEDULER_ADDRESS` names, or else a new :class:`LocalCluster`.
     timeout
         The connection timeout, in seconds or as a string like `"10s"`. Dask's setting
         `distributed.comm.timeouts.connect` replaces the default.
@@ -188,6 +189,9 @@ class Client(
         for_new_cluster = options.keys() - _IGNORED_OPTIONS - {"processes"}
         if address is None and scheduler_file is None and not for_new_cluster:
             address = connecting.configured_address()
+            if address is None and not (names_secret or "processes" in options or task_context.current_slot()):
+                target = find_configured_target(security)
+                address = target.address if target else None
         if address is not None and scheduler_file is not None:
             raise ValueError("both an address and a scheduler file are given: leave out one")
         if (running := address or scheduler_file) and (unknown := sorted(for_new_cluster)):
@@ -198,6 +202,8 @@ class Client(
             warnings.warn(f"processes={processes} has no effect, since the cluster is already running", stacklevel=2)
         may_be_dask = bool(running) and not (target or names_secret or task_context.current_slot())
         if may_be_dask and not isinstance(address, Cluster):
+            if scheduler_file is not None:
+                wait_for_file(scheduler_file, client_settings.connect_seconds(timeout, settings))
             target = find_target(address, scheduler_file, security, has_tried_starling=False)
         if not target:
             connecting.refuse_certificates(security)
@@ -464,8 +470,7 @@ class Client(
         >>> other.cluster.status
         'closed'
         """
-        if isinstance(self._owned, Takeover):
-            self._owned.terminates_scheduler = self._owned.target.is_plain_address
+        self._expect_end_of_cluster()
         try:
             if self.cluster is None and self.status == "running" and not self._session.is_over:
                 self._request_shutdown()
@@ -473,6 +478,10 @@ class Client(
             self.close(timeout)
         if self.cluster is not None and (StandIn.is_used or not isinstance(self.cluster, LocalCluster)):
             self.cluster.close()
+
+    def _expect_end_of_cluster(self) -> None:
+        if isinstance(self._owned, Takeover):
+            self._owned.ends_with_cluster = True
 
     def _request_shutdown(self) -> None:
         problems = {

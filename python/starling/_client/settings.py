@@ -26,6 +26,10 @@ class _Default(int):
 DEFAULT_TIMEOUT: Final = _Default(60)
 
 
+def connect_seconds(timeout: float | str | None, settings: Mapping[str, Any]) -> float | None:
+    return seconds(settings.get(_CONNECT_TIMEOUT, timeout) if timeout is DEFAULT_TIMEOUT else timeout)
+
+
 def connect(
     join: Callable[[float | None], Companion], timeout: float | str | None, settings: Mapping[str, Any]
 ) -> Companion:
@@ -35,7 +39,7 @@ def connect(
     nobody listens, as there, and briefly while the scheduler has not yet created the user's secret.
     """
     is_default = timeout is DEFAULT_TIMEOUT
-    limit = seconds(settings.get(_CONNECT_TIMEOUT, timeout) if is_default else timeout)
+    limit = connect_seconds(timeout, settings)
     retry_seconds = seconds(settings.get(_CONNECT_TIMEOUT, SETTINGS[_CONNECT_TIMEOUT].default)) if is_default else limit
     time_left, time_left_for_secret = deadline(retry_seconds), deadline(_SECRET_SECONDS)
     while True:

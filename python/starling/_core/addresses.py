@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import re
 import socket
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, Final
 
 DEFAULT_PORT: Final = 8786
 
-dask_worker_names: Final[dict[str, Mapping[str, str]]] = {}
-"""For each takeover of this process, the names of Dask's workers by their addresses. Their nodes have those names."""
+worker_name_lookups: Final[dict[str, Callable[[str], str | None]]] = {}
+"""For each takeover of this process, a function from the address of Dask's worker to the name of its node."""
 
 _LOCATION: Final = r"(?:\[(?P<ipv6>[^]]+)\]|(?P<host>[^:/[\]]*))(?::(?P<port>\d+))?(?:/.*)?"
 
@@ -130,10 +130,10 @@ def is_among(address: str, endpoints: Collection[str]) -> bool:
 
 def to_worker_name(name: str) -> str:
     """Translates the address of Dask's worker in a takeover, and returns anything else unchanged."""
-    for names in list(dask_worker_names.values()):
+    for look_up in list(worker_name_lookups.values()):
         for address in (name, f"tcp://{name}", f"tls://{name}"):
-            if address in names:
-                return names[address]
+            if node_name := look_up(address):
+                return node_name
     return name
 
 

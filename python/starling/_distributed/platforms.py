@@ -90,5 +90,6 @@ class _GatewayClient:
         self._client = client
 
     async def _close(self) -> None:
+        self._client._expect_end_of_cluster()
         with event_loop.blocking():
             self._client.close()

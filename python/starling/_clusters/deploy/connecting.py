@@ -45,9 +45,12 @@ def cluster_options(options: dict[str, Any]) -> dict[str, Any]:
 
 
 def configured_address() -> str | None:
-    """Dask's `scheduler-address` setting. It applies only after `as_distributed`, since it is meant for Dask."""
-    if not StandIn.is_used:
-        return None
+    """The address of a cluster to join. Dask's setting may name one of Starling only after `as_distributed`."""
+    return dask_scheduler_address() if StandIn.is_used else None
+
+
+def dask_scheduler_address() -> str | None:
+    """Dask's `scheduler-address` setting."""
     if "dask.config" not in sys.modules and (address := os.environ.get("DASK_SCHEDULER_ADDRESS")):
         return address
     return user_settings().get("scheduler-address") or None
@@ -67,17 +70,17 @@ def _loopback_address_in(scheduler_file: str | os.PathLike[str]) -> str | None:
         address: str = content["address"]
         is_only = len(content.get("addresses", ())) <= 1
         # A new scheduler may still replace a stale file.
-        return address if is_only and address.startswith("tcp://127.0.0.1:") and not _is_refused(address) else None
+        return address if is_only and address.startswith("tcp://127.0.0.1:") and not _is_absent(address) else None
     except (AttributeError, LookupError, OSError, TypeError, ValueError):
         return None
 
 
-def _is_refused(address: str) -> bool:
-    """True if the host answers that nobody listens at this address."""
+def _is_absent(address: str) -> bool:
+    """True if the host says that nobody listens at this address, or is unknown, as a new service of Kubernetes is."""
     try:
         socket.create_connection(addresses.get_address_host_port(address), _RETRY_SECONDS).close()
     except (OSError, ValueError) as error:
-        return isinstance(error, ConnectionRefusedError)
+        return isinstance(error, (ConnectionRefusedError, socket.gaierror))
     return False
 
 
@@ -111,7 +114,7 @@ def join(
         # Dask programs may start together with their scheduler.
         if not StandIn.is_used or address is None or ticket:
             raise
-        while _is_refused(address) and time_left() != 0:
+        while _is_absent(address) and time_left() != 0:
             time.sleep(_RETRY_SECONDS)
         if time_left() == 0:
             raise

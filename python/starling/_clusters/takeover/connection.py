@@ -8,6 +8,7 @@ import os
 import pickle
 import shutil
 import socket
+import string
 import subprocess
 import sys
 import threading
@@ -35,6 +36,7 @@ _OUTAGE_WARNING_SECONDS: Final = 20.0
 _OUTAGE_POLL_SECONDS: Final = 0.5
 _CONNECT_SECONDS_MAX: Final = 30.0
 _BRIDGE_SECONDS: Final = 60.0
+_JOIN_SECONDS: Final = 60.0
 _EXIT_SECONDS: Final = 40.0
 _DATASETS_SECONDS: Final = 5.0
 _RESTART_SECONDS: Final = 0.5
@@ -63,8 +65,8 @@ class Takeover:
     def __init__(self, target: Target, name: str | None, timeout: float | None) -> None:
         self.target = target
         self.companion: Companion | None = None
-        self.terminates_scheduler = False
-        """True if closing should also shut down Dask's scheduler."""
+        self.ends_with_cluster = False
+        """True if the Dask cluster closes along with this client. One that has only an address is shut down here."""
         self._status = TakeoverStatus()
         self._changed = threading.Condition()
         self._is_closed, self._pid = False, os.getpid()
@@ -89,6 +91,7 @@ class Takeover:
         except BaseException:
             self.close()
             raise
+        addresses.worker_name_lookups[self._settings.id] = self._name_of_worker
         threading.Thread(target=self._watch_outages, name="starling-outages", daemon=True).start()
 
     @property
@@ -103,6 +106,14 @@ class Takeover:
     def port_of(self, service: str) -> int:
         """The local port of the takeover's `scheduler` or `dashboard`."""
         return int(self._listeners[service].getsockname()[1])
+
+    def _name_of_worker(self, address: str) -> str | None:
+        name = self._status.worker_names.get(address)
+        # Until its node has joined, a name such as "2" would select the nodes whose ids begin with it.
+        if name is not None and set(name) <= set(string.hexdigits):
+            with self._changed:
+                self._changed.wait_for(lambda: name not in self._status.pending or self._has_failed(), _JOIN_SECONDS)
+        return name
 
     def _connect(self, name: str | None, timeout: float | None) -> None:
         # The bridge gets the time to report by itself that nobody answers.
@@ -193,8 +204,6 @@ class Takeover:
     def _update(self, status: dict[str, Any]) -> None:
         with self._changed:
             self._status = self._status._replace(**status)
-            if not self._is_closed:
-                addresses.dask_worker_names[self._settings.id] = self._status.worker_names
             self._changed.notify_all()
         if self.companion is not None:
             self._warn_of_problems()
@@ -229,8 +238,8 @@ class Takeover:
                 show_warning(f"a worker of the Dask cluster does not run Starling: its node {problem}")
 
     def _warn_of_datasets(self) -> None:
-        """Tells the last client why the takeover goes on."""
-        if self._status.clients != 1 or not self._status.is_ready or self.terminates_scheduler:
+        """Says why the takeover goes on. Any client may be the last one, since the others may have vanished."""
+        if not self._status.is_ready or self.ends_with_cluster:
             return
         with contextlib.suppress(OSError, errors.StarlingError):
             if names := dataset_names.published(self.session.rpc("data_sets", _DATASETS_SECONDS)):
@@ -245,8 +254,8 @@ class Takeover:
             was_closed, self._is_closed = self._is_closed, True
         if was_closed or os.getpid() != self._pid:
             return
-        addresses.dask_worker_names.pop(self._settings.id, None)
-        order = b"terminate\n" if self.terminates_scheduler else b"leave\n"
+        addresses.worker_name_lookups.pop(self._settings.id, None)
+        order = b"terminate\n" if self.ends_with_cluster and self.target.is_plain_address else b"leave\n"
         try:
             if self.companion is not None:
                 self._warn_of_datasets()

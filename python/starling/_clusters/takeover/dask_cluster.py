@@ -60,7 +60,7 @@ class DaskCluster:
             return self._manager.close(*args, **options)
         if self._target.dask_client is not None:
             return self._target.dask_client.shutdown()
-        self._takeover.terminates_scheduler = True
+        self._takeover.ends_with_cluster = True
         return self._takeover.close()
 
     def __getattr__(self, name: str) -> Any:

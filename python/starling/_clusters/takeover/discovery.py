@@ -2,26 +2,34 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import socket
+import time
 import types
+import warnings
 from typing import Final
 
+from starling._clusters.deploy import connecting
 from starling._clusters.takeover.target import Target, has_distributed
 from starling._core import addresses
+from starling._core.durations import deadline
 from starling._settings.security import has_certificates
 
 _GREETING_SECONDS: Final = 5.0
+_OPEN_GREETING_SECONDS: Final = 2.0
+"""The wait on a connection that stays open. It delays the error for a node of Starling that has refused the client."""
 _GREETING_BYTES_MAX: Final = 4096
+_GREETING_MARK: Final = b"pickle-protocol"
+_FILE_POLL_SECONDS: Final = 0.1
 
 
 def find_target(
     address: str | None, scheduler_file: str | os.PathLike[str] | None, security: object, has_tried_starling: bool
 ) -> Target | None:
     """The scheduler of Dask at the address, or in the file. `None` if a node of Starling may be there instead."""
-    # Whoever gives a secret expects the cluster to prove that it has it.
-    if os.environ.get("STARLING_SECRET") or addresses.is_ticket(address) or not has_distributed():
+    if not _may_take_over() or addresses.is_ticket(address):
         return None
     address = address or _address_in(scheduler_file)
     if not address:
@@ -30,7 +38,7 @@ def find_target(
     if has_certificates(security):
         is_dask = True
     elif scheme == "tcp":
-        is_dask = _greets_like_dask(address)
+        is_dask = _greets_like_dask(address) or (has_tried_starling and _greets_like_dask(address, stays_open=True))
     else:
         # Starling takes `tls://` for `tcp://`.
         is_dask = scheme != "inproc" and (scheme != "tls" or has_tried_starling)
@@ -38,6 +46,45 @@ def find_target(
         return None
     target = Target.of(types.SimpleNamespace(scheduler_address=address), security)
     return target and target._replace(cluster=None)
+
+
+def find_configured_target(security: object) -> Target | None:
+    """The scheduler of Dask that Dask's setting names. Warns if the setting names anything else."""
+    address = connecting.dask_scheduler_address()
+    if address is None:
+        return None
+    target = find_target(address, None, security, has_tried_starling=True)
+    if target is None:
+        warnings.warn(
+            "DASK_SCHEDULER_ADDRESS or Dask's scheduler-address is set, but no Dask cluster can be taken over there, "
+            "so this client starts a local one: to connect instead, give Client the address",
+            stacklevel=3,
+        )
+    return target
+
+
+def wait_for_file(scheduler_file: str | os.PathLike[str], timeout: float | None) -> None:
+    """Waits until a scheduler has written the file, if that may be Dask's. A job script starts both together."""
+    if not _may_take_over():
+        return
+    time_left = deadline(timeout)
+    while _is_unwritten(scheduler_file):
+        if time_left() == 0:
+            raise TimeoutError(f"no scheduler has written {scheduler_file} in {timeout:g} s: start one with this file")
+        time.sleep(_FILE_POLL_SECONDS)
+
+
+def _is_unwritten(path: str | os.PathLike[str]) -> bool:
+    try:
+        return os.path.getsize(path) == 0
+    except OSError as error:
+        # Joining explains the other errors.
+        return isinstance(error, FileNotFoundError)
+
+
+def _may_take_over() -> bool:
+    # Whoever gives a secret expects the cluster to prove that it has it.
+    return not os.environ.get("STARLING_SECRET") and has_distributed()
 
 
 def _address_in(scheduler_file: str | os.PathLike[str] | None) -> str | None:
@@ -48,12 +95,22 @@ def _address_in(scheduler_file: str | os.PathLike[str] | None) -> str | None:
         return None
 
 
-def _greets_like_dask(address: str) -> bool:
-    """Dask's servers speak first. A node waits for its peer, and so closes this connection without a word."""
-    try:
-        with socket.create_connection(addresses.get_address_host_port(address), _GREETING_SECONDS) as connection:
+def _greets_like_dask(address: str, stays_open: bool = False) -> bool:
+    """Dask's servers speak first. A node waits for its peer, and so ends a half-closed connection without a word.
+
+    Some proxies end such a connection too. With `stays_open` the greeting passes them, but a node costs the timeout.
+    """
+    timeout = _OPEN_GREETING_SECONDS if stays_open else _GREETING_SECONDS
+    greeting = b""
+    with (
+        contextlib.suppress(OSError, OverflowError, ValueError),
+        socket.create_connection(addresses.get_address_host_port(address), timeout) as connection,
+    ):
+        if not stays_open:
             connection.shutdown(socket.SHUT_WR)
-            with connection.makefile("rb") as stream:
-                return b"pickle-protocol" in stream.read(_GREETING_BYTES_MAX)
-    except (OSError, OverflowError, ValueError):
-        return False
+        while _GREETING_MARK not in greeting and len(greeting) < _GREETING_BYTES_MAX:
+            received = connection.recv(_GREETING_BYTES_MAX)
+            if not received:
+                break
+            greeting += received
+    return _GREETING_MARK in greeting

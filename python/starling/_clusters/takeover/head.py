@@ -128,7 +128,8 @@ class _Reporter:
 
         # In this order, the results of a worker that has just left show at those that took them.
         workers = ask("workers")
-        metrics, surplus = ask("metrics", workers=None), self._surplus()
+        metrics = ask("metrics", workers=None)
+        surplus = {worker["name"] for worker in self._ask_dashboard("scaling").get("surplus", ())}
         loads: dict[str, dict[str, Any]] = {}
         for worker in workers:
             figures = metrics.get(worker["id"], {})
@@ -142,20 +143,24 @@ class _Reporter:
             former = loads.get(worker["name"], {})
             loads[worker["name"]] = {name: value + former.get(name, 0) for name, value in load.items()}
             loads[worker["name"]]["is_surplus"] = worker["name"] in surplus and not former
+        demand = ask("demand", target_ms=self._target_ms)
+        # Listing scans the tasks of a job, so a busy scheduler is spared it.
+        may_be_blocked = demand["needs_worker"] and not demand["threads"]
         return {
-            **ask("demand", target_ms=self._target_ms),
+            **demand,
+            "is_blocked": may_be_blocked and bool(self._ask_dashboard("tasks?state=no_worker").get("tasks")),
             "finished": ask("task_stream")["end"],
             "nodes": loads,
             "has_datasets": bool(dataset_names.published(ask("data_sets"))),
         }
 
-    def _surplus(self) -> set[str]:
-        """The names of the workers that the scheduler can spare. Only the dashboard has them."""
+    def _ask_dashboard(self, path: str) -> dict[str, Any]:
+        """Reads figures that only the dashboard has. The result is empty if it does not answer."""
         api = http.client.HTTPConnection("127.0.0.1", self._dashboard_port, _REQUEST_SECONDS)
         with contextlib.closing(api), contextlib.suppress(OSError, ValueError, http.client.HTTPException):
-            api.request("GET", "/api/v1/scaling", headers={"Authorization": f"Bearer {self._token}"})
-            return {worker["name"] for worker in json.load(api.getresponse()).get("surplus", ())}
-        return set()
+            api.request("GET", f"/api/v1/{path}", headers={"Authorization": f"Bearer {self._token}"})
+            return dict(json.load(api.getresponse()))
+        return {}
 
 
 def _port_of(address: str) -> int:

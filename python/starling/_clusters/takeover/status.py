@@ -21,10 +21,9 @@ class TakeoverStatus(NamedTuple):
     """The files that the bridge should upload."""
     chunks: int = 0
     """Grows while files are transferred."""
-    clients: int = 0
     joined: int = 0
-    pending: int = 0
-    """The number of Dask's workers whose node is still expected."""
+    pending: Sequence[str] = ()
+    """The names of Dask's workers whose node is still expected."""
     problems: Sequence[str] = ()
     worker_names: Mapping[str, str] = {}
     """By the address of Dask's worker, unless that is its name."""

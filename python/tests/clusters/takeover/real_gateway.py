@@ -17,7 +17,7 @@ from dask_gateway import Gateway
 from dask_hosts import OUR_ROLES, check_dashboard, slowly_until, unique_results, with_role, worker_names
 from waiting import TIMEOUT_SECONDS
 
-from starling import Client, Event
+from starling import Client, ClusterLost, Event
 
 ADDRESS = "http://127.0.0.1:8000"
 HEARTBEAT_SECONDS = 10
@@ -124,4 +124,6 @@ def test_adapt_and_the_idle_timeout_see_the_load(gateway: Any) -> None:
         client.cancel(backlog)
         slowly_until(lambda: not worker_names(client))
         slowly_until(lambda: not gateway.list_clusters())
+        with pytest.raises(ClusterLost, match="the gateway has stopped it"):
+            client.submit(abs, -1).result(TIMEOUT_SECONDS)
     slowly_until(lambda: not our_processes())

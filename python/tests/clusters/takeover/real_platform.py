@@ -1,10 +1,17 @@
 """What a platform and its tasks see of a takeover. `deploy/check/takeover platform` runs this."""
 
 import asyncio
+import contextlib
+import itertools
 import json
 import os
+import select
+import signal
+import socket
+import socketserver
 import subprocess
 import sys
+import threading
 import time
 
 import cloudpickle
@@ -59,6 +66,34 @@ def our_clients(cluster):
     return [name for name in list(cluster.scheduler.clients) if name.startswith("Client-starling-")]
 
 
+def idle_seconds(platform):
+    since = platform.sync(platform.scheduler.check_idle)
+    return time.time() - since if since else 0
+
+
+@contextlib.contextmanager
+def proxy_without_half_close(port):
+    """Yields the address of a proxy that ends both directions when one ends."""
+
+    class Forward(socketserver.BaseRequestHandler):
+        def handle(self):
+            time.sleep(0.2)
+            with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port)) as upstream:
+                other_end = {self.request: upstream, upstream: self.request}
+                while True:
+                    (source, *_), _, _ = select.select(other_end, [], [])
+                    data = source.recv(1 << 16)
+                    if not data:
+                        return
+                    other_end[source].sendall(data)
+
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Forward) as server:
+        server.daemon_threads = True
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield f"tcp://127.0.0.1:{server.server_address[1]}"
+        server.shutdown()
+
+
 class TestOneTakeover:
     """The tests build on each other."""
 
@@ -101,6 +136,25 @@ class TestOneTakeover:
         assert client.scatter(8, workers=[address]).result(TIMEOUT_SECONDS) == 8
         assert list(client.run(abs, -9, workers=[address]).values()) == [9]
 
+    def test_a_task_that_waits_for_a_suitable_worker_is_activity(self, client, platform):
+        slowly_until(lambda: idle_seconds(platform) > 1)
+        waiting = client.submit(abs, -1, resources={"LICENCE": 1})
+        time.sleep(3)
+        slowly_until(lambda: idle_seconds(platform) < 1)
+        waiting.cancel()
+        slowly_until(lambda: idle_seconds(platform) > 1)
+
+    def test_the_address_of_a_new_worker_is_no_prefix_of_an_id(self, client, cluster):
+        (node,) = client.scheduler_info()["workers"]
+        name = node.rpartition("/")[2][:2]
+        cluster.worker_spec[name] = cluster.new_spec
+        cluster.sync(cluster._correct_state)
+        address = cluster.workers[name].worker_address
+        where = client.submit(lambda: starling.get_worker().name, workers=[address])
+        assert str(where.result(TIMEOUT_SECONDS)) == name
+        cluster.scale(1)
+        slowly_until(lambda: len(cluster.scheduler.workers) == 1)
+
     def test_full_memory_asks_for_twice_the_workers(self, client, cluster, monkeypatch):
         (worker,) = cluster.scheduler.workers.values()
         monkeypatch.setattr(worker, "memory_limit", 10_000_000)
@@ -125,6 +179,24 @@ class TestOneTakeover:
                     assert not computes_on_starling()
             assert dask.config.get("scheduler", None) == own_setting
 
+    @pytest.mark.parametrize("order", list(itertools.permutations(range(3))))
+    def test_no_order_of_closing_restores_a_closed_client(self, cluster, order):
+        with starling.LocalCluster(n_workers=0) as ours, dask.config.set(scheduler="threads"):
+            clients = [Client(ours), distributed.Client(cluster), Client(ours)]
+            for index in order:
+                clients[index].close()
+            assert dask.config.get("scheduler") == "threads"
+
+    def test_the_changed_line_takes_the_address_from_dasks_settings(self, client, cluster):
+        with dask.config.set(scheduler_address=cluster.scheduler_address), Client() as other:
+            assert other.nthreads() == client.nthreads()
+        with dask.config.set(scheduler_address="tcp://127.0.0.1:1"), pytest.warns(match="starts a local one"):
+            Client().close()
+
+    def test_an_address_behind_a_proxy(self, client, cluster):
+        with proxy_without_half_close(cluster.scheduler.port) as address, Client(address) as other:
+            assert other.nthreads() == client.nthreads()
+
     def test_a_notebook_takes_the_address_from_the_environment(self, client, cluster):
         code = """if True:
             import starling
@@ -147,7 +219,7 @@ class TestOneTakeover:
         with pytest.warns(RuntimeWarning, match=r"published data sets \['sample'\]"):
             client.close()
         slowly_until(lambda: not our_clients(cluster))
-        slowly_until(lambda: time.time() - (platform.sync(platform.scheduler.check_idle) or time.time()) > 2)
+        slowly_until(lambda: idle_seconds(platform) > 2)
         (tmp_path / "scheduler.json").write_text(json.dumps({"address": cluster.scheduler_address}))
         with Client(scheduler_file=tmp_path / "scheduler.json", timeout=TIMEOUT_SECONDS) as later:
             assert later.get_dataset("sample").result() == value
@@ -171,6 +243,36 @@ def test_a_shutdown_by_one_client_fails_the_job_of_another():
         with pytest.raises(starling.ClusterLost, match=r"was closed \(shutdown"):
             job.result(TIMEOUT_SECONDS)
         cluster.scheduler_comm = None
+
+
+def test_a_shutdown_does_not_warn_of_data_sets(recwarn):
+    with empty_cluster() as cluster, Client(cluster, timeout=TIMEOUT_SECONDS) as client:
+        client.publish_dataset(sample=client.submit(abs, -1))
+        client.shutdown()
+    assert not [warning for warning in recwarn if "data sets" in str(warning.message)]
+
+
+def test_a_scheduler_that_starts_with_its_client_and_gets_ctrl_c(tmp_path, monkeypatch):
+    # With a secret of its own, the client could wait for a node of Starling instead.
+    monkeypatch.setenv("HOME", str(tmp_path))
+    secret = tmp_path / ".config/starling/secret"
+    secret.parent.mkdir(parents=True)
+    secret.touch(0o600)
+    secret.write_text(os.urandom(32).hex())
+    file = tmp_path / "scheduler.json"
+    with pytest.raises(TimeoutError, match="no scheduler has written"):
+        Client(scheduler_file=file, timeout=0.2)
+    command = [sys.executable, "-m", "dask", "scheduler", "--host=127.0.0.1", "--port=0", f"--scheduler-file={file}"]
+    scheduler = subprocess.Popen(command)
+    try:
+        with Client(scheduler_file=file, timeout=TIMEOUT_SECONDS) as client:
+            job = client.submit(abs, -1)
+            scheduler.send_signal(signal.SIGINT)
+            with pytest.raises(starling.ClusterLost, match="was interrupted"):
+                job.result(TIMEOUT_SECONDS)
+    finally:
+        scheduler.kill()
+        scheduler.wait()
 
 
 def test_a_noexec_mount_is_named_and_the_setting_helps(tmp_path, monkeypatch):

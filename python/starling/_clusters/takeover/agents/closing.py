@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import signal
 import sys
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -37,6 +38,8 @@ class CloseWatcher:
 
     def deliberate_reason(self) -> str | None:
         """For a scheduler that is closing: why it will not return. `None` if it may, as after a pod's eviction."""
+        if self._reason == f"signal-{signal.SIGINT.value}":
+            return "its scheduler was interrupted"
         if self._reason and not self._reason.startswith("signal"):
             return self._reason
         # A gateway starts no scheduler twice.

@@ -53,10 +53,12 @@ class Load(NamedTuple):
     nodes: dict[str, NodeLoad]
     """By the name of Dask's worker."""
     has_datasets: bool = False
+    is_blocked: bool = False
+    """True if the only tasks wait for a suitable worker. Dask counts that as activity."""
 
     @property
     def is_busy(self) -> bool:
-        return self.threads > 0 or any(node.tasks for node in self.nodes.values())
+        return self.threads > 0 or self.is_blocked or any(node.tasks for node in self.nodes.values())
 
 
 class Scaling:

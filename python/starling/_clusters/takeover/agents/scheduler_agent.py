@@ -306,7 +306,6 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
         return {
             "failure": self._failure,
             "ended": self._end_reason,
-            "clients": len(self._leases),
             "worker_names": {address: name for address, name in worker_names.items() if name != address},
             "secret": self._secret,
             "dashboard_token": self._dashboard_token,
@@ -314,7 +313,7 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
             "wanted": sorted(self._files.wanted) if release.digest == self._files.release.digest else [],
             "chunks": self._files.chunks,
             "joined": len(joined),
-            "pending": len(names - joined - problems.keys() - self._scaling.orders.keys()),
+            "pending": sorted(names - joined - problems.keys() - self._scaling.orders.keys()),
             "problems": sorted(set(problems.values()))[:_PROBLEMS_MAX],
         }
 
