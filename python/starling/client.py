@@ -31,7 +31,7 @@ from starling._clusters.deploy import connecting
 from starling._clusters.deploy.companion import Companion, startup_hooks
 from starling._clusters.takeover.connection import Takeover
 from starling._clusters.takeover.dask_cluster import ClientSetting, DaskCluster, take_over
-from starling._clusters.takeover.discovery import find_configured_target, find_target, wait_for_file
+from starling._clusters.takeover.discovery import find_target, wait_for_file
 from starling._clusters.takeover.target import Target
 from starling._core import addresses, event_loop, open_clients, task_context, thread_context
 from starling._core.assignable import assignable_property
@@ -89,7 +89,6 @@ class Client(
         task's own cluster needs no secret, because the client uses the worker's connection. A ticket from
         `starling ticket` replaces both address and secret. A viewer ticket allows only read-only calls. Given a
         cluster or client of Dask, such as dask-gateway's, or the address of its scheduler, Starling runs inside it.
-        The default is a Dask cluster that `DASK_SCHEDULER_ADDRESS` names, or else a new :class:`LocalCluster`.
     timeout
         The connection timeout, in seconds or as a string like `"10s"`. Dask's setting
         `distributed.comm.timeouts.connect` replaces the default.
@@ -189,9 +188,8 @@ class Client(
         for_new_cluster = options.keys() - _IGNORED_OPTIONS - {"processes"}
         if address is None and scheduler_file is None and not for_new_cluster:
             address = connecting.configured_address()
-            if address is None and not (names_secret or "processes" in options or task_context.current_slot()):
-                target = find_configured_target(security)
-                address = target.address if target else None
+            if address is None and "processes" not in options:
+                connecting.warn_of_unused_address(settings)
         if address is not None and scheduler_file is not None:
             raise ValueError("both an address and a scheduler file are given: leave out one")
         if (running := address or scheduler_file) and (unknown := sorted(for_new_cluster)):

@@ -283,8 +283,7 @@ SETTINGS: Final[dict[str, Setting]] = {
 FURTHER_SETTINGS: Final[dict[str, Support]] = {
     "temporary-directory": works("Results spill there, and each worker's `local_directory` is in it."),
     "scheduler-address": works(
-        "`starling worker` joins this scheduler, and so does `Client()` under `python -m starling`. "
-        "Any `Client()` takes over a Dask cluster there."
+        "`starling worker` joins this scheduler, and so does `Client()` under `python -m starling`."
     ),
     "client-name": works("It is the default `name` of a client that joins a running cluster."),
     "logging": _LOGGING,

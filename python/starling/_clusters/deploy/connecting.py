@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 import warnings
+from collections.abc import Mapping
 from typing import Any, Final
 
 from starling._clusters.deploy.companion import Companion
@@ -21,6 +22,8 @@ from starling._settings.security import has_certificates
 from starling.errors import ClusterLost
 
 _RETRY_SECONDS: Final = 0.2
+_UNKNOWN_HOST_SECONDS: Final = 30.0
+"""How long Dask waits for a host's name, such as that of a new service of Kubernetes."""
 _IGNORED_CLIENT_OPTIONS: Final = {"connection_limit", "deserializers", "extensions", "security", "serializers"}
 """Options of Dask's client that have no effect. Connections are always encrypted."""
 _PICKLE_COMPATIBLE: Final = {"cuda", "dask", "error", "msgpack", "pickle"}
@@ -45,15 +48,22 @@ def cluster_options(options: dict[str, Any]) -> dict[str, Any]:
 
 
 def configured_address() -> str | None:
-    """The address of a cluster to join. Dask's setting may name one of Starling only after `as_distributed`."""
-    return dask_scheduler_address() if StandIn.is_used else None
-
-
-def dask_scheduler_address() -> str | None:
-    """Dask's `scheduler-address` setting."""
+    """Dask's `scheduler-address` setting. It applies only after `as_distributed`, since it is meant for Dask."""
+    if not StandIn.is_used:
+        return None
     if "dask.config" not in sys.modules and (address := os.environ.get("DASK_SCHEDULER_ADDRESS")):
         return address
     return user_settings().get("scheduler-address") or None
+
+
+def warn_of_unused_address(settings: Mapping[str, Any]) -> None:
+    """For a client that starts a local cluster where Dask's would connect."""
+    if settings.get("scheduler-address"):
+        warnings.warn(
+            "this client starts a local cluster, although DASK_SCHEDULER_ADDRESS or Dask's scheduler-address is set: "
+            "to connect there, give Client the address, or call starling.as_distributed() first",
+            stacklevel=3,
+        )
 
 
 def is_refusal(error: Exception) -> bool:
@@ -70,17 +80,25 @@ def _loopback_address_in(scheduler_file: str | os.PathLike[str]) -> str | None:
         address: str = content["address"]
         is_only = len(content.get("addresses", ())) <= 1
         # A new scheduler may still replace a stale file.
-        return address if is_only and address.startswith("tcp://127.0.0.1:") and not _is_absent(address) else None
+        return address if is_only and address.startswith("tcp://127.0.0.1:") and not _is_refused(address) else None
     except (AttributeError, LookupError, OSError, TypeError, ValueError):
         return None
 
 
-def _is_absent(address: str) -> bool:
-    """True if the host says that nobody listens at this address, or is unknown, as a new service of Kubernetes is."""
+def _is_refused(address: str) -> bool:
+    """True if the host answers that nobody listens at this address."""
     try:
         socket.create_connection(addresses.get_address_host_port(address), _RETRY_SECONDS).close()
     except (OSError, ValueError) as error:
-        return isinstance(error, (ConnectionRefusedError, socket.gaierror))
+        return isinstance(error, ConnectionRefusedError)
+    return False
+
+
+def _is_unknown_host(address: str) -> bool:
+    try:
+        socket.getaddrinfo(*addresses.get_address_host_port(address))
+    except (OSError, ValueError) as error:
+        return isinstance(error, socket.gaierror)
     return False
 
 
@@ -114,7 +132,12 @@ def join(
         # Dask programs may start together with their scheduler.
         if not StandIn.is_used or address is None or ticket:
             raise
-        while _is_absent(address) and time_left() != 0:
+        time_left_for_host = deadline(_UNKNOWN_HOST_SECONDS)
+        while _is_unknown_host(address):
+            if time_left() == 0 or time_left_for_host() == 0:
+                raise
+            time.sleep(_RETRY_SECONDS)
+        while _is_refused(address) and time_left() != 0:
             time.sleep(_RETRY_SECONDS)
         if time_left() == 0:
             raise

@@ -36,7 +36,7 @@ _OUTAGE_WARNING_SECONDS: Final = 20.0
 _OUTAGE_POLL_SECONDS: Final = 0.5
 _CONNECT_SECONDS_MAX: Final = 30.0
 _BRIDGE_SECONDS: Final = 60.0
-_JOIN_SECONDS: Final = 60.0
+_JOIN_SECONDS: Final = 30.0
 _EXIT_SECONDS: Final = 40.0
 _DATASETS_SECONDS: Final = 5.0
 _RESTART_SECONDS: Final = 0.5
@@ -71,6 +71,8 @@ class Takeover:
         self._changed = threading.Condition()
         self._is_closed, self._pid = False, os.getpid()
         self._warned: set[str] = set()
+        self._overdue: set[str] = set()
+        """The pending workers for whose nodes a call has waited in vain."""
         # This process owns the listeners, so that a new bridge has the same ports.
         self._listeners = {service: socket.create_server(("127.0.0.1", 0)) for service in ("scheduler", "dashboard")}
         program = find_binary()
@@ -111,9 +113,16 @@ class Takeover:
         name = self._status.worker_names.get(address)
         # Until its node has joined, a name such as "2" would select the nodes whose ids begin with it.
         if name is not None and set(name) <= set(string.hexdigits):
-            with self._changed:
-                self._changed.wait_for(lambda: name not in self._status.pending or self._has_failed(), _JOIN_SECONDS)
+            self._wait_for_node(name)
         return name
+
+    def _wait_for_node(self, name: str) -> None:
+        def is_settled() -> bool:
+            return name not in self._status.pending or name in self._overdue or self._has_failed()
+
+        with self._changed:
+            if not self._changed.wait_for(is_settled, _JOIN_SECONDS):
+                self._overdue.add(name)
 
     def _connect(self, name: str | None, timeout: float | None) -> None:
         # The bridge gets the time to report by itself that nobody answers.
@@ -204,6 +213,7 @@ class Takeover:
     def _update(self, status: dict[str, Any]) -> None:
         with self._changed:
             self._status = self._status._replace(**status)
+            self._overdue.intersection_update(self._status.pending)
             self._changed.notify_all()
         if self.companion is not None:
             self._warn_of_problems()

@@ -6,22 +6,23 @@ import contextlib
 import json
 import os
 import socket
+import sys
 import time
 import types
-import warnings
 from typing import Final
 
-from starling._clusters.deploy import connecting
 from starling._clusters.takeover.target import Target, has_distributed
 from starling._core import addresses
 from starling._core.durations import deadline
 from starling._settings.security import has_certificates
+from starling.errors import ClusterLost
 
 _GREETING_SECONDS: Final = 5.0
 _OPEN_GREETING_SECONDS: Final = 2.0
 """The wait on a connection that stays open. It delays the error for a node of Starling that has refused the client."""
 _GREETING_BYTES_MAX: Final = 4096
 _GREETING_MARK: Final = b"pickle-protocol"
+_FILE_SECONDS_MAX: Final = 60.0
 _FILE_POLL_SECONDS: Final = 0.1
 
 
@@ -48,29 +49,20 @@ def find_target(
     return target and target._replace(cluster=None)
 
 
-def find_configured_target(security: object) -> Target | None:
-    """The scheduler of Dask that Dask's setting names. Warns if the setting names anything else."""
-    address = connecting.dask_scheduler_address()
-    if address is None:
-        return None
-    target = find_target(address, None, security, has_tried_starling=True)
-    if target is None:
-        warnings.warn(
-            "DASK_SCHEDULER_ADDRESS or Dask's scheduler-address is set, but no Dask cluster can be taken over there, "
-            "so this client starts a local one: to connect instead, give Client the address",
-            stacklevel=3,
-        )
-    return target
-
-
 def wait_for_file(scheduler_file: str | os.PathLike[str], timeout: float | None) -> None:
-    """Waits until a scheduler has written the file, if that may be Dask's. A job script starts both together."""
-    if not _may_take_over():
+    """Waits until a scheduler has written the file, if that may be Dask's. A job script starts both together.
+
+    The limit and the types of errors are those of a companion that waits for the file.
+    """
+    if not _may_take_over() or not _is_unwritten(scheduler_file):
         return
-    time_left = deadline(timeout)
+    print(f"waiting for the scheduler that writes {scheduler_file}", file=sys.stderr)
+    limit = _FILE_SECONDS_MAX if timeout is None else min(timeout, _FILE_SECONDS_MAX)
+    time_left = deadline(limit)
     while _is_unwritten(scheduler_file):
         if time_left() == 0:
-            raise TimeoutError(f"no scheduler has written {scheduler_file} in {timeout:g} s: start one with this file")
+            error = TimeoutError if limit == timeout else ClusterLost
+            raise error(f"no scheduler has written {scheduler_file} in {limit:g} s: start one with this file")
         time.sleep(_FILE_POLL_SECONDS)
 
 

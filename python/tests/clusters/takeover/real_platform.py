@@ -187,11 +187,20 @@ class TestOneTakeover:
                 clients[index].close()
             assert dask.config.get("scheduler") == "threads"
 
-    def test_the_changed_line_takes_the_address_from_dasks_settings(self, client, cluster):
-        with dask.config.set(scheduler_address=cluster.scheduler_address), Client() as other:
-            assert other.nthreads() == client.nthreads()
-        with dask.config.set(scheduler_address="tcp://127.0.0.1:1"), pytest.warns(match="starts a local one"):
-            Client().close()
+    def test_the_changed_line_alone_warns_of_the_address_in_the_environment(self, cluster):
+        variables = {**os.environ, "DASK_SCHEDULER_ADDRESS": cluster.scheduler_address}
+        command = [sys.executable, "-c", "from starling import Client; Client().close()"]
+        result = subprocess.run(command, env=variables, capture_output=True, text=True, check=True)
+        assert "starts a local cluster" in result.stderr
+
+    def test_a_job_waits_for_the_name_of_its_scheduler(self, client, cluster, tmp_path):
+        hosts = tmp_path / "hosts"
+        hosts.write_text("127.0.0.1 localhost\n")
+        code = "import starling; starling.as_distributed(); print(starling.Client().submit(abs, -1).result())"
+        script = 'mount --bind "$0" /etc/hosts; (sleep 12; echo 127.0.0.1 service >>"$0") & exec "$@"'
+        command = ["unshare", "--mount", "sh", "-ec", script, hosts, sys.executable, "-c", code]
+        variables = {**os.environ, "DASK_SCHEDULER_ADDRESS": f"tcp://service:{cluster.scheduler.port}"}
+        assert subprocess.check_output(command, env=variables, text=True) == "1\n"
 
     def test_an_address_behind_a_proxy(self, client, cluster):
         with proxy_without_half_close(cluster.scheduler.port) as address, Client(address) as other:
