@@ -38,9 +38,11 @@ class CloseWatcher:
 
     def deliberate_reason(self) -> str | None:
         """For a scheduler that is closing: why it will not return. `None` if it may, as after a pod's eviction."""
-        if self._reason == f"signal-{signal.SIGINT.value}":
-            return "its scheduler was interrupted"
         if self._reason and not self._reason.startswith("signal"):
             return self._reason
         # A gateway starts no scheduler twice.
-        return "the gateway has stopped it, on request or for being idle" if has_gateway(self._scheduler) else None
+        if has_gateway(self._scheduler):
+            return "the gateway has stopped it, on request or for being idle"
+        if self._reason == f"signal-{signal.SIGINT.value}":
+            return "its scheduler was interrupted"
+        return None
