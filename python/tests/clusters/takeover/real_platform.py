@@ -18,11 +18,12 @@ import cloudpickle
 import dask
 import distributed
 import pytest
-from dask_hosts import slowly_until
+from dask_hosts import slowly_until, worker_names
 from waiting import TIMEOUT_SECONDS
 
 import starling
 from starling import Client
+from starling._clusters.takeover.agents.comms import first_of
 
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
 
@@ -154,6 +155,34 @@ class TestOneTakeover:
         assert str(where.result(TIMEOUT_SECONDS)) == name
         cluster.scale(1)
         slowly_until(lambda: len(cluster.scheduler.workers) == 1)
+
+    @pytest.mark.parametrize("remove", [True, False])
+    def test_a_retired_worker_that_closes_slowly_starts_no_node(self, client, platform, cluster, remove):
+        def delay_teardown(dask_worker):
+            agent = dask_worker.plugins["starling"]
+            teardown = agent.teardown
+
+            async def late_teardown(worker):
+                await asyncio.sleep(5)
+                await teardown(worker)
+
+            agent.teardown = late_teardown
+
+        options = ["--name=leaving", "--no-nanny", "--nthreads=1", "--no-dashboard"]
+        worker = subprocess.Popen(
+            [sys.executable, "-m", "distributed.cli.dask_worker", cluster.scheduler_address, *options]
+        )
+        try:
+            slowly_until(lambda: "leaving" in worker_names(client))
+            platform.run(delay_teardown, workers=[cluster.scheduler.aliases["leaving"]])
+            nodes = set(client.nthreads())
+            platform.retire_workers(names=["leaving"], remove=remove)
+            slowly_until(lambda: set(client.nthreads()) - nodes or worker.poll() is not None)
+            assert worker.returncode == 0
+            slowly_until(lambda: "leaving" not in worker_names(client) + worker_names(platform))
+        finally:
+            worker.kill()
+            worker.wait()
 
     def test_full_memory_asks_for_twice_the_workers(self, client, cluster, monkeypatch):
         (worker,) = cluster.scheduler.workers.values()
@@ -296,3 +325,21 @@ def test_a_noexec_mount_is_named_and_the_setting_helps(tmp_path, monkeypatch):
         Client(cluster, timeout=TIMEOUT_SECONDS)
     with dask.config.set(temporary_directory=str(tmp_path)), empty_cluster() as cluster:
         Client(cluster, timeout=TIMEOUT_SECONDS).close()
+
+
+@pytest.mark.parametrize("iterations", range(8))
+def test_an_agent_stops_even_while_an_answer_arrives(iterations):
+    async def poll():
+        for _ in range(4):
+            await asyncio.wait_for(asyncio.sleep(0), TIMEOUT_SECONDS)
+        await asyncio.Event().wait()
+
+    async def stop():
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        return "stopped"
+
+    async def run():
+        return await asyncio.wait_for(first_of(poll(), stop()), TIMEOUT_SECONDS)
+
+    assert asyncio.run(run()) == "stopped"

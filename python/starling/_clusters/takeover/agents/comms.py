@@ -25,6 +25,7 @@ ANSWER_SECONDS: Final = 30.0
 CONNECTION_ERRORS: Final = (OSError, asyncio.TimeoutError)
 TUNNELS_MAX: Final = 64
 """For each listener, to which strangers can connect too."""
+_CANCEL_AGAIN_SECONDS: Final = 0.1
 _CHUNK_BYTES: Final = 1 << 20
 _WINDOW_BYTES: Final = 8 << 20
 """The bound on unacknowledged data in each direction of a tunnel. Dask's connections buffer without one."""
@@ -127,8 +128,14 @@ async def first_of(*awaitables: Awaitable[Any]) -> Any:
         return next(task for task in tasks if task.done()).result()
     finally:
         for task in tasks:
-            task.cancel()
+            _cancel_until_done(task)
         await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def _cancel_until_done(task: asyncio.Future[Any]) -> None:
+    # Before Python 3.12, `asyncio.wait_for` drops a cancellation that coincides with its result.
+    if task.cancel():
+        task.get_loop().call_later(_CANCEL_AGAIN_SECONDS, _cancel_until_done, task)
 
 
 class Changes:

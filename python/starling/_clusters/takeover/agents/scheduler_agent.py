@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import json
 import pickle
 import secrets
@@ -324,20 +325,25 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
         await comm.write(None)
 
     async def _serve_worker(self, comm: Any) -> None:
-        answer = None
+        answer = worker = None
         try:
             while True:
                 report = await asyncio.wait_for(comm.read(), 10 * ANSWER_SECONDS)
                 if report != self._workers.get(comm):
                     self._workers[comm] = report
                     self._changes.notify()
-                name = report["name"]
-                answer = await self._answer(comm, lambda: self._describe_for_worker(name), answer)  # noqa: B023
+                worker = worker or self._find_worker(report["id"])
+                describe = functools.partial(self._describe_for_worker, report["name"], worker)
+                answer = await self._answer(comm, describe, answer)
         finally:
             self._workers.pop(comm, None)
             self._changes.notify()
 
-    def _describe_for_worker(self, name: str) -> dict[str, Any]:
+    def _find_worker(self, server_id: str) -> Any:
+        """Dask's record of a worker, or `None` once it is removed. Dask sends plugins only to registered workers."""
+        return next((worker for worker in self._scheduler.workers.values() if worker.server_id == server_id), None)
+
+    def _describe_for_worker(self, name: str, worker: Any) -> dict[str, Any]:
         assert self._files is not None
         orders, nodes = self._scaling.orders, self._scaling.load.nodes if self._scaling.load else {}
         memory = nodes[name].memory if name in nodes else 0
@@ -349,6 +355,7 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
             "host": self._scheduler.ip if self._listen_host in ("0.0.0.0", "::") else self._listen_host,
             "port": self._ports["scheduler"],
             "memory": memory - memory % _MEMORY_STEP_BYTES,
+            "is_removed": worker is None or self._scheduler.workers.get(worker.address) is not worker,
             "has_joined": name in nodes,
             "has_recipient": any(other != name and other not in orders for other in nodes),
         }

@@ -12,6 +12,7 @@ import time
 from typing import Any, Final
 
 from distributed.comm import get_address_host
+from distributed.core import Status
 from distributed.diagnostics.plugin import WorkerPlugin
 
 from starling._clusters.takeover.agents.comms import (
@@ -96,7 +97,8 @@ class WorkerAgent(WorkerPlugin):  # type: ignore[misc]
                 comm = await self._route.open("worker")
                 comms.callback(comm.abort)
                 while self._status.get("order") != "end":
-                    status = await ask(comm, {"name": str(self._worker.name), "problem": self._problem})
+                    report = {"id": self._worker.id, "name": str(self._worker.name), "problem": self._problem}
+                    status = await ask(comm, report)
                     is_same = status["takeover"] == self._status.get("takeover", status["takeover"])
                     self._status = status if is_same else {"order": "end"}
                     self._problem = None if status["has_joined"] else self._problem
@@ -116,7 +118,7 @@ class WorkerAgent(WorkerPlugin):  # type: ignore[misc]
             await asyncio.sleep(_SETUP_POLL_SECONDS)
         pause = _RETRY_SECONDS
         while True:
-            await self._changes.until(lambda: self._status.get("order") == "run")
+            await self._changes.until(self._may_start)
             began = time.monotonic()
             try:
                 await self._run_node()
@@ -130,6 +132,11 @@ class WorkerAgent(WorkerPlugin):  # type: ignore[misc]
             await asyncio.sleep(pause)
             pause = min(2 * pause, _RETRY_SECONDS_MAX)
 
+    def _may_start(self) -> bool:
+        # The order to retire is withdrawn before the worker tears this agent down.
+        is_leaving = self._status.get("is_removed") or self._worker.status == Status.closing
+        return self._status.get("order") == "run" and not is_leaving
+
     def _report(self, problem: str) -> None:
         if problem != self._problem:
             logger.warning("Starling's worker %s", problem)
@@ -142,7 +149,7 @@ class WorkerAgent(WorkerPlugin):  # type: ignore[misc]
     async def _run_node(self) -> None:
         (program, packages), folder = await self._host.prepare()
         port, join = self._status["port"], await self._scheduler_address()
-        if self._status["order"] != "run":
+        if not self._may_start():
             return
         variable_changes = VariableChanges(folder)
         variables = {
@@ -171,7 +178,7 @@ class WorkerAgent(WorkerPlugin):  # type: ignore[misc]
         ended = await first_of(node, follow_orders(), variable_changes.follow(self._worker.handlers))
         if ended.code > 0 and not has_joined and self._status["order"] == "run":
             self._report(str(ended))
-        elif self._status["order"] == "run":
+        elif self._may_start():
             logger.warning("Starling's worker has ended with exit code %s, and will start again", ended.code)
 
     def _options(self) -> list[str]:
