@@ -61,7 +61,7 @@ from starling.scheduler import Scheduler
 from starling.scheduler_plugin import SchedulerPlugin
 from starling.shared import Event, Queue, Variable
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 
 _pickle_names.install()
 
