@@ -321,8 +321,7 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
         report.push(ResultLine::failed(BENCH, "cluster", STARLING, UNIT, format!("{error:#}")));
     }
     for &peer in peers {
-        let reads_no_files =
-            [PeerSystem::Frisky, PeerSystem::Numpy, PeerSystem::Ray, PeerSystem::Hyperqueue, PeerSystem::Ballista];
+        let reads_no_files = [PeerSystem::Numpy, PeerSystem::Ray, PeerSystem::Hyperqueue, PeerSystem::Ballista];
         if reads_no_files.contains(&peer) || peer.is_actor_library() {
             eprint_line(format_args!("{BENCH}: {peer} reads no CSV"));
             continue;

@@ -33,7 +33,6 @@ mod programs;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum PeerSystem {
     Dask,
-    Frisky,
     Numpy,
     Ray,
     Hyperqueue,
@@ -50,7 +49,6 @@ impl PeerSystem {
     pub(crate) fn name(self) -> &'static str {
         match self {
             PeerSystem::Dask => "dask",
-            PeerSystem::Frisky => "frisky",
             PeerSystem::Numpy => "numpy",
             PeerSystem::Ray => "ray",
             PeerSystem::Hyperqueue => "hyperqueue",
@@ -84,7 +82,6 @@ impl PeerSystem {
                 "tpchgen-cli==4.0.0",
                 "xarray==2026.9.0",
             ],
-            PeerSystem::Frisky => &["frisky==0.7.2"],
             PeerSystem::Numpy => &["numpy==2.4.6", "zarr==3.1.6"],
             PeerSystem::Ray => &["ray==2.60.0"],
             PeerSystem::Hyperqueue => &["hyperqueue==0.27.0", "cloudpickle==3.1.2", "tqdm==4.70.1"],

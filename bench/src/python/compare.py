@@ -32,7 +32,6 @@ PACKAGES = {
     "starling-off": "starling",
     "starling": "starling",
     "starling-resume": "starling",
-    "frisky": "frisky",
 }
 # The modules of workloads that a system does not run. Threads have no client.
 LEFT_OUT = {"starling-off": ("futures",), "threads": ("futures", "everyday")}

@@ -132,8 +132,7 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
             }));
         }
     }
-    // Frisky runs only the workloads.
-    for &peer in peers.iter().filter(|&&peer| peer != PeerSystem::Frisky) {
+    for &peer in peers {
         if peer != PeerSystem::Dask {
             eprint_line(format_args!("{BENCH}: {peer} is not measured"));
             continue;

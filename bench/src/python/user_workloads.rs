@@ -8,8 +8,9 @@ use crate::report::{BenchReport, STARLING};
 /// Measures the selected workloads.
 pub(super) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchReport) -> anyhow::Result<()> {
     let mut systems = vec![STARLING, "starling-off"];
-    let supported = [PeerSystem::Dask, PeerSystem::Frisky];
-    systems.extend(supported.into_iter().filter(|peer| peers.contains(peer)).map(PeerSystem::name));
+    if peers.contains(&PeerSystem::Dask) {
+        systems.push(PeerSystem::Dask.name());
+    }
     let options = [
         format!("--systems={}", systems.join(",")),
         format!("--runs={}", plan.runs),

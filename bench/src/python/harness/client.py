@@ -93,18 +93,18 @@ def start_cluster(setup: Setup, cleanup: ExitStack) -> Context:
         return Context(None, iter, [os.getpid()], setup.size, setup.data, output)
     dask.config.set({"starling.native": setup.native})
     package = importlib.import_module(setup.package)
-    is_frisky = setup.package == "frisky"
     cluster = package.LocalCluster(
         n_workers=setup.workers,
         threads_per_worker=setup.threads,
         memory_limit=setup.memory_limit,
         processes=True,
         dashboard_address="127.0.0.1:0",
-        **({} if is_frisky else {"host": "127.0.0.1", "scheduler_kwargs": {"dashboard": False}}),
+        host="127.0.0.1",
+        scheduler_kwargs={"dashboard": False},
     )
     cleanup.callback(cluster.close)
     journal = {"resume": "journal"} if setup.has_journal else {}
-    client = cluster.get_client() if is_frisky else package.Client(cluster, **journal)
+    client = package.Client(cluster, **journal)
     cleanup.callback(client.close)
     pids = import_everywhere(client, setup)
     return Context(client, package.as_completed, pids, setup.size, setup.data, output)

@@ -39,9 +39,7 @@ GOALS = (
     Goal("tutorials", "dask", mean_min=3.3, each_min=1.3),
     Goal("tutorials", "threads", each_min=1),
     Goal("futures-pipeline", "dask", each_min=1),
-    Goal("futures-pipeline", "frisky", each_min=1),
     Goal("mixed", "starling-off", each_min=1 / 1.1),
-    Goal("futures-roundtrip", "frisky", each_min=1),
     Goal("", "baseline", each_min=1, is_memory=True),
 )
 
