@@ -5,7 +5,6 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
@@ -217,18 +216,23 @@ fn a_closed_pipe_is_not_an_error() {
 #[test]
 fn known_posts_are_counted() {
     let home = Home::new();
-    let count = |directory: &str| {
-        let query = "SELECT \"PostTypeId\", count(*) AS n, sum(\"Score\") AS score FROM posts GROUP BY 1 ORDER BY 1";
-        home.sql(&[query, "--table", &format!("posts={directory}/posts.csv"), "--output", "csv"]).expect_success()
-    };
-    let synthetic = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/bag/tests/posts");
-    assert_eq!(count(synthetic), "PostTypeId,n,score\n1,23,148\n2,34,164\n4,1,0\n5,2,0\n");
-    let real = concat!(env!("CARGO_MANIFEST_DIR"), "/../../shared/data");
-    if !Path::new(real).is_dir() {
-        starling_testing::skip("real-posts", &format!("the posts of a real site, since there is no {real}"));
-        return;
+    let query = "SELECT \"PostTypeId\", count(*) AS n, sum(\"Score\") AS score FROM posts GROUP BY 1";
+    for folder in starling_testing::posts_folders() {
+        let known: serde_json::Value =
+            serde_json::from_slice(&fs::read(format!("{folder}/counts.json")).unwrap()).unwrap();
+        let mut expected = vec!["PostTypeId,n,score".to_owned()];
+        for (post_type, count) in known["by_post_type"].as_object().unwrap() {
+            expected.push(format!("{post_type},{count},{}", known["score_sum_by_post_type"][post_type]));
+        }
+        expected.sort();
+
+        let table = format!("posts={folder}/posts.csv");
+        let printed = home.sql(&[query, "--table", &table, "--output", "csv"]).expect_success();
+
+        let mut lines: Vec<&str> = printed.lines().collect();
+        lines.sort_unstable();
+        assert_eq!(lines, expected);
     }
-    assert_eq!(count(real), "PostTypeId,n,score\n1,397,4141\n2,1507,8687\n4,78,0\n5,78,0\n7,1,0\n");
 }
 
 #[test]

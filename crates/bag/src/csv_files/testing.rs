@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
-use std::path::Path;
 
 /// A posts file, and its expected statistics from the adjacent `counts.json`.
 #[allow(clippy::exhaustive_structs)]
@@ -12,20 +11,13 @@ pub struct KnownPosts {
     pub truths: serde_json::Value,
 }
 
-/// The posts in `tests/posts`, and those of a real site if they lie next to the repository.
+/// The posts of each of the [`starling_testing::posts_folders`].
 pub fn known_posts() -> Vec<KnownPosts> {
-    let mut directories = vec![concat!(env!("CARGO_MANIFEST_DIR"), "/tests/posts")];
-    let real_site = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/data");
-    if Path::new(real_site).is_dir() {
-        directories.push(real_site);
-    } else {
-        starling_testing::skip("real-posts", &format!("the posts of a real site, since there is no {real_site}"));
-    }
-    let load = |directory: &str| {
+    let load = |directory: String| {
         let truths = fs::read(format!("{directory}/counts.json")).unwrap();
         KnownPosts { path: format!("{directory}/posts.csv"), truths: serde_json::from_slice(&truths).unwrap() }
     };
-    directories.into_iter().map(load).collect()
+    starling_testing::posts_folders().into_iter().map(load).collect()
 }
 
 /// The rows as a CSV file.
