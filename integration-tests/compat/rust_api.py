@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Compares the public API of the crate `starling` with the snapshots `releases/*/rust-api.txt`.
+"""Compares the public API of the crate `starling` with the snapshot `released-rust-api.txt`.
 
-It reads the JSON that `.ci/rustdoc` writes during the doc tests. README.md describes the lines of a snapshot.
+It reads the JSON that `.ci/rustdoc` writes. README.md describes the lines of a snapshot.
 """
 
 import argparse
@@ -17,6 +17,8 @@ from rustdoc_json import Item, UnusableJsonError, Workspace
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
+RELEASED = HERE / "released-rust-api.txt"
+"""The union of the snapshots of all releases."""
 IGNORED_TRAITS = {"Freeze", "RefUnwindSafe", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin", "UnwindSafe"}
 """Traits that the compiler implements by itself, and that are unstable or only advisory."""
 
@@ -25,41 +27,50 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--json", type=Path, default=Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"), "api"))
     parser.add_argument("--print", action="store_true", help="print the snapshot of this tree instead")
+    parser.add_argument("--add", action="store_true", help="at a release: add this tree's lines, if the check passes")
     options = parser.parse_args()
     workspace = Workspace("starling", options.json, ROOT)
+    released = RELEASED.read_text().splitlines()
     try:
         if options.print:
             print(*snapshot(workspace), sep="\n")
             return
-        releases = {file.parent.name: file.read_text().splitlines() for file in HERE.glob("releases/*/rust-api.txt")}
-        problems = [
-            f"since {name}, {problem}" for name, lines in releases.items() for problem in breaks(lines, workspace)
-        ]
-        problems += new_exhaustive_types([line for lines in releases.values() for line in lines], workspace)
+        problems = [*breaks(released, workspace), *new_exhaustive_types(released, workspace)]
     except UnusableJsonError as error:
         sys.exit(f"error: {error}")
-    if not releases:
-        sys.exit("error: no release has a rust-api.txt")
+    if not released:
+        sys.exit(f"error: {RELEASED} is empty")
     if problems:
         sys.exit("\n".join([*problems, f"error: {len(problems)} changes of the Rust API may break programs"]))
-    print(f"the Rust API keeps all {sum(map(len, releases.values()))} lines of {', '.join(releases)}")
+    print(f"the Rust API keeps all {len(released)} released lines")
+    if options.add:
+        RELEASED.write_text("".join(f"{line}\n" for line in add_release(released, workspace)))
 
 
-def snapshot(workspace: Workspace) -> list[str]:
+def add_release(released: list[str], workspace: Workspace) -> list[str]:
+    """The union with this tree's snapshot. A renamed item keeps its released name, since each has only one."""
+    return sorted({*released, *snapshot(workspace, find_names(released))})
+
+
+def snapshot(workspace: Workspace, released_names: set[str] | None = None) -> list[str]:
     """The sorted lines of the documented API. The traits of one `impl` header share a line."""
     groups = defaultdict(list)
-    for line in sorted(set(Api(workspace).lines())):
+    for line in sorted(set(Api(workspace, released_names).lines())):
         head, _, trait = line.partition(" => ")
         groups[head].append(trait)
     return sorted(f"{head} => {' | '.join(traits)}" if any(traits) else head for head, traits in groups.items())
 
 
+def find_names(released: list[str]) -> set[str]:
+    """The names under which a snapshot describes its items."""
+    names = {line.partition(": ")[0] for line in released if ": same as " not in line}
+    return names.union(re.findall(r"~\w+", "\n".join(released)))
+
+
 def breaks(released: list[str], workspace: Workspace) -> Iterator[str]:
     """Describes each line of a snapshot that no longer holds."""
-    names = {line.partition(": ")[0] for line in released if ": same as " not in line}
-    names.update(re.findall(r"~\w+", "\n".join(released)))
     present = defaultdict(set)
-    for line in Api(workspace, names).lines():
+    for line in Api(workspace, find_names(released), is_comparing=True).lines():
         subject, _, fact = line.partition(": ")
         present[subject].add(fact)
     for line in released:
@@ -93,13 +104,15 @@ def implies(present: str, released: str) -> bool:
 class Api:
     """The items that a user of the workspace's main crate can reach.
 
-    With `released_names`, the lines are meant for a comparison. Items then keep these names, hidden items are
-    included, and so are weaker forms of a line, such as `fn` for a `const fn`.
+    Items keep their `released_names`. With `is_comparing`, hidden items are included, and so are weaker forms of a
+    line, such as `fn` for a `const fn`.
     """
 
-    def __init__(self, workspace: Workspace, released_names: set[str] | None = None) -> None:
+    def __init__(
+        self, workspace: Workspace, released_names: set[str] | None = None, is_comparing: bool = False
+    ) -> None:
         self.workspace = workspace
-        self.is_comparing = released_names is not None
+        self.is_comparing = is_comparing
         self.released_names = released_names or set()
         self.paths: dict[Item, list[str]] = {}
         self.foreign_exports: list[str] = []

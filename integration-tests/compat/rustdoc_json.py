@@ -57,7 +57,7 @@ class Crate:
 
     def __init__(self, workspace: "Workspace", file: Path) -> None:
         if not file.exists():
-            raise UnusableJsonError(f"{file} is missing: run the doc tests with RUSTDOC=$PWD/.ci/rustdoc")
+            raise UnusableJsonError(f"{file} is missing: run ./test --only rust-docs")
         content = json.loads(file.read_text())
         if content["format_version"] != FORMAT_VERSION:
             raise UnusableJsonError(

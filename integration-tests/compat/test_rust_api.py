@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from rust_api import ROOT, breaks, new_exhaustive_types, snapshot
+from rust_api import ROOT, add_release, breaks, new_exhaustive_types, snapshot
 from rustdoc_json import UnusableJsonError, Workspace
 
 OUTER = """
@@ -110,8 +110,12 @@ def test_a_break_is_reported_for_its_item(change: str, released: list[str], tmp_
 
 
 @pytest.mark.parametrize("change", COMPATIBLE)
-def test_a_compatible_change_passes(change: str, released: list[str], tmp_path: Path) -> None:
-    assert list(breaks(released, document(tmp_path, COMPATIBLE[change]))) == []
+def test_a_compatible_change_passes_also_once_it_is_released(change: str, released: list[str], tmp_path: Path) -> None:
+    workspace = document(tmp_path, COMPATIBLE[change])
+    assert list(breaks(released, workspace)) == []
+    union = add_release(released, workspace)
+    assert set(union) >= set(released)
+    assert list(breaks(union, workspace)) == []
 
 
 def test_a_new_type_that_could_not_grow_is_reported(released: list[str], tmp_path: Path) -> None:
