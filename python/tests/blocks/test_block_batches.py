@@ -51,6 +51,7 @@ def spoil(block):
     return result
 
 
+@pytest.mark.slow
 def test_a_reduction_and_a_gather_of_small_blocks_take_few_tasks():
     x = rows() * 2
     anomaly = (x - x.mean(0)).compute(scheduler=get)
@@ -58,6 +59,7 @@ def test_a_reduction_and_a_gather_of_small_blocks_take_few_tasks():
     assert count_tasks(get.last) < 100
 
 
+@pytest.mark.slow
 def test_each_call_has_its_own_block_arguments_and_result(client):
     def careless(block, seen, block_info=None):
         seen.append(block_info[0]["chunk-location"][0])
@@ -97,6 +99,7 @@ OPERATIONS = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(int(os.environ.get("BATCH_CASES", 4))))
 def test_batches_change_no_bit(seed, monkeypatch):
     rng = random.Random(seed)
@@ -129,6 +132,7 @@ def test_a_retry_repeats_no_other_block(client, tmp_path):
     assert collections.Counter(map(int, log.read_text().split())) == collections.Counter([*range(1024), 13])
 
 
+@pytest.mark.slow
 def test_an_error_reaches_only_the_futures_that_need_its_block(client, tmp_path):
     x = rows().map_blocks(log_call, tmp_path / "log", 13, meta=META)
     futures = futures_of(client.persist(x.reshape(256, 4, 6).sum(1)))

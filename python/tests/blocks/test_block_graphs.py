@@ -206,6 +206,7 @@ def slow_once(block, marker):
     return block
 
 
+@pytest.mark.slow
 def test_results_have_the_same_bits_with_any_workers_and_after_a_kill(client, tmp_path):
     values = np.random.default_rng(1).normal(300, 9, (32, 200, 200)).astype("f4")
 
@@ -233,6 +234,7 @@ def test_persisted_results_of_one_region_and_errors_reach_the_client(client):
             ((x.astype(int) + 9) ** da.full(5, -1)).sum().compute()
 
 
+@pytest.mark.slow
 def test_a_large_graph_with_lazy_tasks_and_templates_gives_numpys_results(client):
     values = np.random.default_rng(2).normal(size=(1100, 3, 4))
     x, weights = read(values, (1, 3, 4)), read(values[0], (3, 4))
@@ -243,6 +245,7 @@ def test_a_large_graph_with_lazy_tasks_and_templates_gives_numpys_results(client
         np.testing.assert_allclose(ours, theirs)
 
 
+@pytest.mark.slow
 def test_compare_reports_a_rule_that_differs(client):
     def corrupt():
         from starling._blocks import rules  # noqa: F401

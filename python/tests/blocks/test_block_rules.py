@@ -374,6 +374,7 @@ def test_cumulative_sums_keep_their_bits():
     check_cases(case, "cumsum")
 
 
+@pytest.mark.slow
 def test_quantiles_and_medians_keep_their_bits():
     methods = ["linear"] * 6 + ["lower", "nearest", "midpoint", "hazen", "inverted_cdf", "median_unbiased", "none"]
 

@@ -62,6 +62,7 @@ def test_a_wrapper_with_a_known_name_is_not_trusted():
     assert (writer.access, writer.changes_arguments, writer.rule) == (Access.WRITES, True, None)
 
 
+@pytest.mark.slow
 def test_only_functions_of_arrays_load_the_rules_and_each_of_them_does():
     program = """
 import operator, sys, numpy, starling._blocks.passes

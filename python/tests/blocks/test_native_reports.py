@@ -56,6 +56,7 @@ def random_array():
     return da.random.default_rng(0).random((410, 700), chunks=(100, 700))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", OPERATIONS)
 def test_explain_predicts_each_call_of_the_run(name):
     assert_explain_agrees_with_run(OPERATIONS[name](random_array()))
@@ -100,6 +101,7 @@ def break_the_rule_of_clip():
     add_rule(record, dataclasses.replace(record.rule, replace=clip))
 
 
+@pytest.mark.slow
 def test_workers_count_native_declined_and_failed_calls_for_each_job():
     def get(path):
         link, _, token = first.dashboard_link.partition("#token=")
@@ -131,6 +133,7 @@ def test_workers_count_native_declined_and_failed_calls_for_each_job():
         assert first.get_events() == {}
 
 
+@pytest.mark.slow
 def test_workers_in_threads_count_too():
     with Client(n_workers=1, threads_per_worker=3, processes=False, set_as_default=False) as client:
         (random_array() * 2).compute(scheduler=client)

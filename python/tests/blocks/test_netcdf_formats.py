@@ -63,6 +63,7 @@ def assert_variable_is_read_directly(rng, path, engine, **options):
             assert_reads_directly(rng, source, expected)
 
 
+@pytest.mark.slow
 def test_netcdf3(tmp_path, monkeypatch):
     numbers = itertools.count()
 
@@ -83,6 +84,7 @@ def test_netcdf3(tmp_path, monkeypatch):
     check_cases(case, "read", factor=0.2)
 
 
+@pytest.mark.slow
 def test_netcdf4(tmp_path):
     numbers = itertools.count()
 
@@ -198,6 +200,7 @@ def test_blocks_share_a_decoded_chunk_until_the_file_is_written_again(tmp_path, 
         assert len(decoded) == value
 
 
+@pytest.mark.slow
 def test_netcdf4_needs_no_further_package(tmp_path):
     encoding = {"v": {"zlib": True, "shuffle": False, "fletcher32": True}}
     xr.Dataset({"v": ("x", np.arange(900))}).to_netcdf(tmp_path / "a.nc", encoding=encoding)

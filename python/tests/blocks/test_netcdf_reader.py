@@ -91,6 +91,7 @@ def test_a_file_that_xarray_has_open_is_not_opened_by_its_path(tmp_path):
         assert (compute(data.v + 1)[0] == 3).all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("native", ["on", "off"])
 @pytest.mark.parametrize("engine", ["netcdf4", "h5netcdf", "scipy"])
 def test_a_process_keeps_to_its_file_when_another_takes_the_path(client, tmp_path, engine, native):

@@ -87,6 +87,7 @@ def random_task(rng, shape, depth):
     return read_task(random_block(rng, shape, pick(rng, ["f4"] * 9 + ["i2"]), specials=False))
 
 
+@pytest.mark.slow
 def test_random_programs_keep_their_results():
     def case(rng):
         shape = tuple(rng.integers(1, 9, rng.integers(1, 4)).tolist())
@@ -102,6 +103,7 @@ def test_random_programs_keep_their_results():
     check_cases(case, "_getitem_lazily", factor=2)
 
 
+@pytest.mark.slow
 def test_random_graphs_with_several_selections_keep_their_results():
     def select(rng, array):
         if rng.random() < 0.3:

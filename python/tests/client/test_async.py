@@ -13,6 +13,8 @@ from waiting import TIMEOUT_SECONDS
 
 from starling import Client, Lock, Queue, as_completed, wait
 
+pytestmark = pytest.mark.slow
+
 
 def run_with_client(scenario: Callable[[Any], Awaitable[Any]]) -> Any:
     async def run() -> Any:
@@ -22,6 +24,7 @@ def run_with_client(scenario: Callable[[Any], Awaitable[Any]]) -> Any:
     return asyncio.run(run())
 
 
+@pytest.mark.base
 def test_results_are_awaited() -> None:
     async def scenario(client: Any) -> Any:
         return await client.gather([client.submit(abs, -1), client.submit(abs, -2)]), await client.submit(abs, -3)

@@ -24,7 +24,7 @@ import starling
 from starling import Client, Event, Future, Queue, as_completed, get_client, get_worker, wait
 from starling._core.durations import seconds
 
-pytestmark = pytest.mark.own_cluster
+pytestmark = [pytest.mark.own_cluster, pytest.mark.base]
 
 
 def double(x: Any) -> Any:
@@ -144,6 +144,7 @@ def crash_with_a_live_child(path: Path) -> None:
     os._exit(3)
 
 
+@pytest.mark.slow
 def test_the_child_of_a_task_does_not_hide_its_crash(client: Client, tmp_path: Path) -> None:
     try:
         with pytest.raises(starling.ProcessEnded):
@@ -203,6 +204,7 @@ def test_a_task_is_killed_at_its_timeout(client: Client) -> None:
         client.submit(time.sleep, 604, task_timeout="10 ms").result()
 
 
+@pytest.mark.slow
 def test_the_start_of_a_process_does_not_count_toward_a_timeout(tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text("import time\ntime.sleep(4)\n")
     slow = {"PYTHONPATH": os.pathsep.join([str(tmp_path), *sys.path])}
@@ -384,6 +386,7 @@ def test_a_non_callable_is_rejected(client: Client) -> None:
         client.submit(3)  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 def test_a_closed_client_raises() -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         pass
@@ -391,6 +394,7 @@ def test_a_closed_client_raises() -> None:
         client.submit(double, 1)
 
 
+@pytest.mark.slow
 def test_the_newest_client_is_the_default() -> None:
     with Client(n_workers=1, threads_per_worker=1) as client:
         assert starling.default_client() is client
@@ -402,12 +406,14 @@ def pid_and_subtask_outcome(function: Any, *args: Any) -> tuple[int, Any]:
     return os.getpid(), waited.exception() or waited.result()
 
 
+@pytest.mark.slow
 def test_the_process_of_a_waiting_task_runs_the_next() -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         parent_pid, subtask_pid = client.submit(pid_and_subtask_outcome, os.getpid).result()
     assert parent_pid == subtask_pid
 
 
+@pytest.mark.slow
 def test_a_crash_does_not_fail_a_blocked_task_in_the_same_process() -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         _, outcome = client.submit(pid_and_subtask_outcome, os._exit, 3).result()
@@ -427,6 +433,7 @@ def spin() -> None:
         pass
 
 
+@pytest.mark.slow
 def test_a_cancellation_does_not_fail_another_task_in_the_same_process() -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         assert client.submit(cancel_another).result() == "went on"
@@ -451,6 +458,7 @@ def cancel_one_that_crashes(folder: Path) -> str:
     return "went on"
 
 
+@pytest.mark.slow
 def test_a_crash_after_cancellation_does_not_fail_another_task_in_the_same_process(tmp_path: Path) -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         assert client.submit(cancel_one_that_crashes, tmp_path).result() == "went on"
@@ -480,6 +488,7 @@ def test_a_cancelled_chain_can_be_resubmitted(client: Client, tmp_path: Path) ->
     assert again.result() == "None"
 
 
+@pytest.mark.slow
 def test_a_task_is_retried_right_after_its_cancellation(client: Client) -> None:
     for _ in range(10):
         future = client.submit(time.sleep, 0.05, pure=False)
@@ -488,6 +497,7 @@ def test_a_task_is_retried_right_after_its_cancellation(client: Client) -> None:
         assert future.exception() is None
 
 
+@pytest.mark.slow
 def test_after_a_restart_equal_calls_run_again() -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         before = client.submit(double, 1)

@@ -42,6 +42,7 @@ def _without_shares(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Datasets, "publish", publish)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_replaced", [False, True])
 def test_futures_outlive_their_dataset_and_its_publisher(client: Client, other: Client, is_replaced: bool) -> None:
     event = Event(client=client)
@@ -68,6 +69,7 @@ def test_unpublishing_frees_unused_results_at_once(client: Client) -> None:
     assert client._session.rpc("data_sets") == []
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_without_shares")
 def test_unpublishing_copies_the_results_of_a_dataset_without_a_share(client: Client, other: Client) -> None:
     client.publish_dataset(parts=[client.submit(slow_bytes, SIZE), client.scatter(bytes(SIZE + 1))])
@@ -79,6 +81,7 @@ def test_unpublishing_copies_the_results_of_a_dataset_without_a_share(client: Cl
     until(lambda: not client._session.rpc("data_sets"))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_without_shares")
 def test_a_reader_copies_the_results_of_a_dataset_without_a_share(client: Client, other: Client) -> None:
     event = Event(client=client)
@@ -106,6 +109,7 @@ def test_unpublishing_does_not_wait_forever(client: Client, monkeypatch: pytest.
     until(future.cancelled)
 
 
+@pytest.mark.slow
 def test_a_call_takes_futures_of_another_client(client: Client, other: Client) -> None:
     event = Event(client=client)
     mine, theirs = other.submit(abs, -1, key="x"), client.submit(lambda: event.wait() and 20, key="x")
@@ -118,6 +122,7 @@ def test_a_call_takes_futures_of_another_client(client: Client, other: Client) -
         other.submit(str, client.submit(divmod, 1, 0)).result()
 
 
+@pytest.mark.slow
 def test_a_future_of_another_cluster_is_refused(client: Client) -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as foreign:
         future = foreign.submit(abs, -1)
@@ -127,6 +132,7 @@ def test_a_future_of_another_cluster_is_refused(client: Client) -> None:
         client.submit(str, future)
 
 
+@pytest.mark.slow
 def test_a_shared_future_knows_its_status(client: Client, other: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shares, "_STATUS_SECONDS", 60)
     wait(futures := [client.submit(abs, -7), client.submit(divmod, 7, 0)])

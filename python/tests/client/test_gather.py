@@ -57,6 +57,7 @@ with starling.Client(n_workers=1, threads_per_worker=1) as client:
 """
 
 
+@pytest.mark.slow
 def test_more_large_results_than_the_process_may_have_open_files() -> None:
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
     assert subprocess.check_output([sys.executable, "-c", MANY_LARGE], env=environment, text=True) == "300\n"

@@ -71,6 +71,7 @@ def test_metadata_is_nested(client: Client) -> None:
         client.get_metadata("other")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "setting"), [("p2p", "tasks"), (None, "p2p")])
 def test_p2p_gives_the_right_answers(client: Client, method: str | None, setting: str) -> None:
     rows = pd.DataFrame({"a": [3, 1, 2, 1] * 5, "b": range(20), "setting": setting})

@@ -13,6 +13,7 @@ from waiting import until
 from starling import Client, ClusterLost
 
 
+@pytest.mark.slow
 def test_many_calls_have_their_own_results(client: Client) -> None:
     assert client.gather(client.map(pow, range(3_000), [2] * 3_000)) == [number**2 for number in range(3_000)]
 
@@ -50,6 +51,7 @@ def test_plain_calls_take_keyword_arguments(client: Client) -> None:
     assert client.gather(client.map(int, ["10", "11"], base=2)) == [2, 3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("other", [np.arange(3), "a" * 300_000, [lambda: 1] * 3], ids=["buffer", "large", "code"])
 def test_calls_keep_their_order_around_one_that_is_not_plain(client: Client, other: Any) -> None:
     items = ["a" * (number % 50) for number in range(1_000)]
@@ -78,6 +80,7 @@ def test_the_client_forgets_calls_without_futures(client: Client) -> None:
     until(lambda: client.map(abs, [0]) and not keys & client._session._by_key.keys())
 
 
+@pytest.mark.slow
 def test_calls_of_a_closed_client_fail() -> None:
     with Client(n_workers=1, set_as_default=False) as client:
         pass

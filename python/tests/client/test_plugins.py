@@ -24,6 +24,8 @@ from waiting import TIMEOUT_SECONDS, until
 import starling
 from starling import Client, CondaInstall, Environ, NannyPlugin, PipInstall, UploadDirectory, WorkerPlugin, get_worker
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def shared_client() -> Iterator[Client]:
@@ -102,6 +104,7 @@ class Observer(WorkerPlugin):
             raise RuntimeError("this fails no task")
 
 
+@pytest.mark.base
 def test_each_process_sets_up_and_tears_down(client: Client, tmp_path: Path) -> None:
     assert list(client.register_plugin(RecordingPlugin(tmp_path, "a")).values()) == [{"status": "OK"}]
     client.register_plugin(RecordingPlugin(tmp_path, "b"))

@@ -15,6 +15,8 @@ from waiting import TIMEOUT_SECONDS, is_running, until
 
 from starling import Client
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def client() -> Iterator[Client]:

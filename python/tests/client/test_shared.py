@@ -79,6 +79,7 @@ def wait_for_the_next_task(first: Event, second: Event) -> bool:
     return second.wait(timeout=60)
 
 
+@pytest.mark.slow
 def test_a_task_that_has_seceded_lets_the_next_one_run(name: str) -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         first, second = Event(f"{name}-1", client), Event(f"{name}-2", client)

@@ -129,6 +129,7 @@ def test_invalid_options_have_helpful_errors(options: dict[str, Any], message: s
         SLURMCluster(**SIZE | options)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "submitted", "job", "listed", "over"),
     [
@@ -154,6 +155,7 @@ def test_the_output_of_commands_is_read(
     assert os.listdir() == [job]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("submitted", "options", "environment"),
     [
@@ -179,6 +181,7 @@ def test_a_job_is_listed_and_cancelled_on_its_slurm_cluster(
     assert commands[2] == "scancel --clusters=far 42"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "operand"),
     [
@@ -199,6 +202,7 @@ def test_a_job_is_listed_on_its_pbs_server(
     assert commands[-1] == f"qstat -u {getpass.getuser()}{operand}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("message", "ended"), [("No unfinished job found", ["first"]), ("LSF is down", [])])
 def test_an_empty_listing_of_lsf_may_fail(
     message: str, ended: list[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
@@ -236,6 +240,7 @@ def test_a_runner_waits_for_the_file_of_a_live_scheduler(monkeypatch: pytest.Mon
     asyncio.run(requeue())
 
 
+@pytest.mark.slow
 def test_a_job_that_no_listing_has_shown_is_not_taken_for_ended(monkeypatch: pytest.MonkeyPatch) -> None:
     fake_commands(monkeypatch, "42", *["7"] * 4)
     queue = _queue.JobQueue()
@@ -244,6 +249,7 @@ def test_a_job_that_no_listing_has_shown_is_not_taken_for_ended(monkeypatch: pyt
     queue.close()
 
 
+@pytest.mark.slow
 def test_an_htcondor_job_is_listed_and_removed_in_its_queue(monkeypatch: pytest.MonkeyPatch) -> None:
     commands = fake_commands(monkeypatch, "1 job(s) submitted to cluster 42.", *["42.0 5 13 No such file"] * 2, "")
     queue = _queue.JobQueue()
@@ -278,6 +284,7 @@ def test_only_a_plain_last_command_replaces_the_shell(commands: str, prologue: s
     assert _shell.with_exec(commands, "node", prologue) == (expected or commands)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "submit", "expected"),
     [
@@ -296,6 +303,7 @@ def test_a_script_is_submitted_without_its_path(
     assert expected in Path("received").read_text()
 
 
+@pytest.mark.slow
 def test_later_jobs_have_the_settings_that_the_cluster_was_created_with(tmp_path: Path) -> None:
     directives = ["--qos=high"]
     with dask.config.set({"jobqueue.slurm": SIZE | {"queue": "long", "scheduler-options": LOOPBACK}}):
@@ -306,6 +314,7 @@ def test_later_jobs_have_the_settings_that_the_cluster_was_created_with(tmp_path
         assert cluster.job_script() == script
 
 
+@pytest.mark.slow
 def test_a_cluster_submits_and_closes_while_its_loop_is_busy(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     commands = fake_commands(monkeypatch, "42", "")
     monkeypatch.setattr(_queue, "LIST_INTERVAL_SECONDS", math.inf)
@@ -320,6 +329,7 @@ def test_a_cluster_submits_and_closes_while_its_loop_is_busy(monkeypatch: pytest
     assert commands[1:] == ["scancel 42"]
 
 
+@pytest.mark.slow
 def test_a_missing_command_is_raised(tmp_path: Path) -> None:
     options = {"submit_command": str(tmp_path / "sbatch"), "shared_temp_directory": tmp_path}
     with SLURMCluster(1, **SIZE, scheduler_options=LOOPBACK, **options) as cluster:  # noqa: SIM117
@@ -328,6 +338,7 @@ def test_a_missing_command_is_raised(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == []
 
 
+@pytest.mark.slow
 def test_a_script_runs_workers_that_end_without_their_scheduler(tmp_path: Path) -> None:
     with PBSCluster(
         **SIZE,

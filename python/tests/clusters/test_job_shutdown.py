@@ -18,6 +18,8 @@ from starling._clusters.deploy import connecting
 from starling._clusters.servers import shutdown, worker
 from starling._core.session import Session
 
+pytestmark = pytest.mark.slow
+
 ENVIRONMENT = {"PYTHONPATH": str(Path(__file__).parents[2])}
 NO_THREADS_AT_EXIT = """
 import atexit, threading

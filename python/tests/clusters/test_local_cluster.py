@@ -16,9 +16,10 @@ from waiting import until
 import starling
 from starling import Client, LocalCluster, get_worker, wait
 
-pytestmark = pytest.mark.own_cluster
+pytestmark = [pytest.mark.own_cluster, pytest.mark.slow]
 
 
+@pytest.mark.base
 def test_a_cluster_has_its_options_and_survives_a_client() -> None:
     with LocalCluster(1, 3, "200 MB", {"gpu": 2}, env={"COLOUR": "red"}, dashboard_address=None) as cluster:
         cluster.get_client().close()

@@ -23,6 +23,8 @@ from waiting import TIMEOUT_SECONDS, is_running, until
 
 from starling import Adaptive, Client, Cluster, ClusterLost, Environ, LocalCluster, wait
 
+pytestmark = pytest.mark.slow
+
 QUICK: dict[str, Any] = {"interval": "50 ms", "target_duration": "100 ms"}
 
 
@@ -68,6 +70,7 @@ def test_scaling_down_keeps_running_tasks_and_results(cluster: LocalCluster, tmp
         until(lambda: not cluster.workers and not any(map(is_running, processes)))
 
 
+@pytest.mark.base
 def test_an_adaptive_cluster_follows_the_load(cluster: LocalCluster, tmp_path: Path) -> None:
     with Client(cluster) as client:
         cluster.adapt(maximum=2, **QUICK)

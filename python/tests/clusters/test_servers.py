@@ -28,6 +28,8 @@ from starling import (
     worker_client,
 )
 
+pytestmark = pytest.mark.slow
+
 HERE = {"host": "127.0.0.1"}
 
 
@@ -51,6 +53,7 @@ class Marker(WorkerPlugin):
         worker.marked_in = os.getpid()
 
 
+@pytest.mark.base
 def test_a_worker_runs_tasks_in_threads_of_this_program() -> None:
     class Custom(Worker):
         def __init__(self, *args: Any, **options: Any) -> None:

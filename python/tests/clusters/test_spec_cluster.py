@@ -18,6 +18,8 @@ from test_servers import HERE, private_home, until  # noqa: F401
 from starling import Adaptive, Client, LocalCluster, Nanny, Scheduler, SpecCluster, Worker, get_worker
 from starling.spec import ProcessInterface
 
+pytestmark = pytest.mark.slow
+
 PACKAGE = Path(__file__).parents[2]
 SCHEDULER = {"cls": Scheduler, "options": HERE}
 WORKER = {"cls": Worker, "options": {"nthreads": 1, "memory_limit": "1 GB"}}
@@ -39,6 +41,7 @@ class Pair(ProcessInterface):
         await super().close()
 
 
+@pytest.mark.base
 def test_a_blocking_cluster_follows_its_specification() -> None:
     specs = {"a": {"cls": "dask.distributed.Worker", "options": {"nthreads": 2}}}
     with SpecCluster(specs, SCHEDULER, WORKER) as cluster, Client(cluster, set_as_default=False) as client:

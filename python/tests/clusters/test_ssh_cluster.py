@@ -20,6 +20,8 @@ from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, SSHCluster
 
+pytestmark = pytest.mark.slow
+
 SSHD = "/usr/sbin/sshd"
 HOST = "127.0.0.1"
 Options = dict[str, Any]

@@ -18,6 +18,8 @@ from starling._clusters.deploy.companion import Companion
 from starling._dask_hooks import dask_config
 from starling.errors import ClusterLost, StarlingError
 
+pytestmark = pytest.mark.slow
+
 
 def issue(nodes: Nodes, role: str) -> str:
     return str(re.findall(r"starling://\S+", nodes.run("ticket", "--role", role))[0])

@@ -63,10 +63,12 @@ def test_private_imports_are_found(tmp_path: Path) -> None:
     assert private_imports(file) == ["dask._a", "pandas._d", "numpy._e"]
 
 
+@pytest.mark.slow
 def test_only_this_package_has_private_imports() -> None:
     assert [(file.name, name) for file in OUTSIDE for name in private_imports(file)] == []
 
 
+@pytest.mark.slow
 def test_other_packages_use_only_private_members_that_starling_defines() -> None:
     defined = {path.stem for path in PACKAGE.rglob("_*")} | DOCUMENTED_MEMBERS
     used = set()
@@ -333,6 +335,7 @@ def doctor(program: str, folder: Path, python: Path | str) -> dict[str, list[tup
     return findings
 
 
+@pytest.mark.slow
 def test_doctor_prints_the_versions_the_patches_and_the_engine(client: Client, program: str, tmp_path: Path) -> None:
     findings = doctor(program, tmp_path, sys.executable)
     ((verdict, versions),) = findings["python"]
@@ -343,6 +346,7 @@ def test_doctor_prints_the_versions_the_patches_and_the_engine(client: Client, p
     assert [text.split()[0] for _, text in findings["engine"]] == ["on" if is_on else "off"]
 
 
+@pytest.mark.slow
 def test_doctor_finds_no_fault_without_dask(program: str, tmp_path: Path) -> None:
     python = tmp_path / "python"
     (tmp_path / "cloudpickle").symlink_to(Path(str(sys.modules["cloudpickle"].__file__)).parent)
@@ -354,6 +358,7 @@ def test_doctor_finds_no_fault_without_dask(program: str, tmp_path: Path) -> Non
     assert "engine" not in findings
 
 
+@pytest.mark.slow
 def test_the_package_has_a_doctor_of_its_own() -> None:
     command = [sys.executable, "-m", "starling", "--doctor"]
     environment = {**os.environ, "DASK_STARLING__NATIVE": "sometimes"}
@@ -361,6 +366,7 @@ def test_the_package_has_a_doctor_of_its_own() -> None:
     assert (completed.returncode, completed.stdout.splitlines()[-1].split()[:2]) == (1, ["WRONG", "engine"])
 
 
+@pytest.mark.slow
 def test_array_expressions_cause_no_warning() -> None:
     script = "import starling; starling.Client(n_workers=0); import dask.array; dask.array.ones(1).expr"
     environment = {**os.environ, "DASK_ARRAY__QUERY_PLANNING": "True"}

@@ -111,6 +111,7 @@ def test_a_task_is_cancelled_with_an_input_that_had_finished(client: Client) -> 
     assert client.submit(abs, future).cancelled()
 
 
+@pytest.mark.slow
 def test_a_client_joins_a_local_cluster_by_its_file_and_closes_its_socket(client: Client, tmp_path: Path) -> None:
     client.write_scheduler_file(tmp_path / "scheduler.json")
     with Client(scheduler_file=tmp_path / "scheduler.json") as other:

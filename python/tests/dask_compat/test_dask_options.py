@@ -56,6 +56,7 @@ def test_get_client_follows_its_address(client: Client) -> None:
             assert (other.scheduler.address, get_client(address)) == (address, other)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("processes", [True, False])
 def test_a_task_in_worker_client_may_poll(processes: bool) -> None:
     def poll() -> int:

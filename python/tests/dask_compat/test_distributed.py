@@ -15,6 +15,8 @@ from starling._distributed import resolve
 from starling._distributed.names import NAMES
 from starling._distributed.refused import MEMBERS, REFUSED
 
+pytestmark = pytest.mark.slow
+
 
 def output_of(program: str, tmp_path: Path) -> str:
     script = textwrap.dedent(program)
@@ -33,6 +35,7 @@ import dask.array as da
 """
 
 
+@pytest.mark.base
 def test_dask_takes_a_lock_of_the_cluster(tmp_path: Path) -> None:
     end = "with Client(n_workers=1): print(type(__import__('dask').utils.get_scheduler_lock()).__module__)"
     assert output_of(BEGIN + end, tmp_path) == "starling.lock"

@@ -27,6 +27,7 @@ uses = [connect, Service, enable_proctitle_on_current, lambda: nvml.real_time, l
 """
 
 
+@pytest.mark.slow
 def test_a_library_loads_without_an_unsupported_name_and_using_it_gives_advice(tmp_path: Path) -> None:
     (tmp_path / "library.py").write_text(LIBRARY)
     program = """
@@ -48,6 +49,7 @@ for use in library.uses:
     ]
 
 
+@pytest.mark.slow
 def test_an_import_with_a_fallback_takes_the_fallback(tmp_path: Path) -> None:
     (tmp_path / "inner.py").write_text("from distributed.core import rpc")
     (tmp_path / "library.py").write_text("""
@@ -66,6 +68,7 @@ load()
     assert output_of(program, tmp_path).split() == ["name", "module", "nested", "function"]
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("error:.*security")
 def test_security_without_certificates_is_accepted_and_a_named_worker_scales_down() -> None:
     security = resolve("distributed.Security").temporary()

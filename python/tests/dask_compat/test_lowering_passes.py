@@ -30,6 +30,7 @@ def test_steps_are_replaced_layer_by_layer():
     assert [task({}) for task in graph.values()] == [10, 9, 10, 9, 8, 1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "wrap",
     [lambda it: it, lambda it: it.to_delayed(), dask.delayed(str)],

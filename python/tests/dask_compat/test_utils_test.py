@@ -15,6 +15,8 @@ from starling._testing.clusters import cluster, gen_cluster, gen_test
 from starling._testing.helpers import poll_for, popen, raises_with_cause
 from starling._testing.tasks import div, varying
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("number", [7])
 @gen_cluster(client=True, nthreads=[("", 1), ("127.0.0.1", 2, {"resources": {"x": 1}})], config={"answer": 42})
@@ -26,6 +28,7 @@ async def test_gen_cluster_passes_the_nodes_before_the_fixtures(c, s, a, b, numb
     assert traceback.extract_tb(await c.submit(div, 1, 0).traceback())[-1].name == "div"
 
 
+@pytest.mark.base
 def test_cluster_runs_tasks_in_processes_and_closes_the_clients() -> None:
     with cluster(nworkers=1) as (scheduler, [worker]):
         client = Client(scheduler["address"])

@@ -138,5 +138,6 @@ for pickled in (pickle.dumps(classes), cloudpickle.dumps(classes)):
 """
 
 
+@pytest.mark.slow
 def test_the_shim_has_dasks_module_names_and_pickles_do_not() -> None:
     subprocess.run([sys.executable, "-c", PROGRAM], cwd=Path(__file__).parents[2], check=True)

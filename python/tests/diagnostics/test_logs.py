@@ -21,6 +21,8 @@ import starling
 from starling import Client, get_worker
 from starling._worker import events
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def remote(program: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:

@@ -14,7 +14,7 @@ from waiting import TIMEOUT_SECONDS
 
 from starling import Client, LocalCluster, performance_report, progress
 
-pytestmark = pytest.mark.own_cluster
+pytestmark = [pytest.mark.own_cluster, pytest.mark.base]
 
 
 def test_a_client_shows_its_workers_and_dashboard(client: Client) -> None:
@@ -23,6 +23,7 @@ def test_a_client_shows_its_workers_and_dashboard(client: Client) -> None:
     assert [link.get("href") for link in shown.iter("a")] == [client.dashboard_link]
 
 
+@pytest.mark.slow
 def test_the_cluster_name_is_escaped() -> None:
     with LocalCluster(n_workers=0, name="<b>&") as cluster:
         assert ElementTree.fromstring(cluster._repr_html_()).findtext("strong") == "LocalCluster <b>&"

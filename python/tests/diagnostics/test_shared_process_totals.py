@@ -14,6 +14,8 @@ from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, wait
 
+pytestmark = pytest.mark.slow
+
 BALLAST_BYTES = 200_000_000
 
 

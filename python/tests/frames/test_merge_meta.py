@@ -16,6 +16,7 @@ def frame(**dtypes):
     return dd.from_pandas(pd.DataFrame({name: pd.Series([], dtype=dtype) for name, dtype in dtypes.items()}), 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["inner", "left"])
 def test_the_meta_is_that_of_dask(how, monkeypatch):
     monkeypatch.setattr(shortcut, "_is_unchanged", {})

@@ -20,6 +20,7 @@ def rows(tmp_path_factory):
     return dd.read_parquet(path)
 
 
+@pytest.mark.slow
 def test_no_template_repeats_its_operand(rows):
     generator, problems, translated = Generator(0, {"rows": rows._meta}), {}, 0
     for kind, template in nestable_templates():

@@ -43,6 +43,7 @@ ROWS = pd.DataFrame({"key": np.array([2, 1, 2, 0], "int8"), "x": [1.0, np.nan, 3
 FIELDS = [convert.Field("c0", "column", "x", np.dtype("float64"))]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("client")
 @pytest.mark.parametrize(
     "program",

@@ -40,6 +40,7 @@ def test_a_traceback_goes_from_the_program_to_its_task() -> None:
     assert [entry.name for entry in raised.traceback[1:]] == ["compute", "compute", "add"]
 
 
+@pytest.mark.slow
 def test_tasks_of_a_local_cluster_have_the_settings_of_the_program() -> None:
     with dask.config.set({"array.chunk-size": "3 MiB", "own": object()}), Client(set_as_default=False) as other_client:
         found = other_client.submit(
@@ -203,6 +204,7 @@ def test_a_rechunk_has_one_step_and_no_tasks_for_its_pieces(client: Client, monk
     assert count_submitted(client, columns.rechunk((1, 20)), monkeypatch) <= 2 * 20 + 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("chunks", [(7, 300), (170, 41), (300, 300)])
 def test_large_blocks_are_cut_at_any_place(chunks: tuple[int, int]) -> None:
     numbers = da.arange(600 * 600, chunks=600 * 250).reshape(600, 600)

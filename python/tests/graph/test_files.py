@@ -27,6 +27,7 @@ def data_set() -> xr.Dataset:
     return xr.Dataset({"values": (("time", "x"), da.from_array(VALUES, (2, 100)) + 1)})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["netcdf4", "h5netcdf", "scipy"])
 def test_chunks_are_written_to_netcdf_and_read_back(tmp_path: Path, engine: str) -> None:
     data_set().to_netcdf(tmp_path / "first.nc", engine=engine)

@@ -103,6 +103,7 @@ def random_program(rng: random.Random, persist: Callable[[Any], Any]) -> list[An
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_random_programs_agree_with_dask(client: Client, seed: int) -> None:
     expected = dask.compute(*random_program(random.Random(seed), lambda x: x), scheduler="sync")
@@ -120,6 +121,7 @@ def test_different_collections_are_computed_together(client: Client, large: None
     assert client.gather(futures) == [78, [1, 2], 55]
 
 
+@pytest.mark.slow
 def test_a_task_of_a_large_layer_sends_little_more_than_its_key(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -174,6 +176,7 @@ def test_outputs_are_released_during_submission(client: Client, monkeypatch: pyt
     assert max(alive) - before <= 5
 
 
+@pytest.mark.slow
 def test_the_tasks_of_large_layers_never_exist_at_once(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """Before 2025.4, Dask builds them before a scheduler gets the graph."""
 

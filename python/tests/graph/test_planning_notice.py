@@ -33,6 +33,7 @@ def test_there_is_no_advice_for_few_or_large_blocks() -> None:
     assert advice_for(da.zeros((100_000, 10_000_000), chunks=(1, -1))) == ""
 
 
+@pytest.mark.slow
 def test_a_slow_client_warns_once_while_it_works(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     messages: list[str] = []
     has_warned = threading.Event()

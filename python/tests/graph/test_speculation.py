@@ -148,6 +148,7 @@ def test_a_task_that_receives_bytes_gets_no_copy(client: Client, act: Any, tmp_p
     assert len(processes_of(tmp_path / "log")) == 1
 
 
+@pytest.mark.slow
 def test_copies_stay_a_small_share_of_the_tasks(act: Any, tmp_path: Path) -> None:
     def task(is_slow: bool) -> None:
         if is_slow:

@@ -114,6 +114,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[starling.Client
             yield client
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [
@@ -132,6 +133,7 @@ def test_example(name: str, client: starling.Client) -> None:
     assert outcome.failed == 0, "".join(report)
 
 
+@pytest.mark.slow
 def test_the_example_of_as_distributed_in_a_process_of_its_own() -> None:
     script = "import doctest, starling; doctest.run_docstring_examples(starling.as_distributed, vars(starling))"
     assert subprocess.check_output([sys.executable, "-c", script], cwd=PACKAGE, text=True) == ""

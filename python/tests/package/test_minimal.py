@@ -63,6 +63,7 @@ def test_frames_run_as_tasks_without_trying_the_engine(tmp_path):
             sums.compute()
 
 
+@pytest.mark.base
 def test_the_report_on_generated_posts_equals_a_count_by_one_reader(tmp_path):
     rows = rows_of(report_on("--generate", tmp_path / "posts.csv"))
     with (tmp_path / "posts.csv").open(newline="") as file:
@@ -75,6 +76,7 @@ def test_the_report_on_generated_posts_equals_a_count_by_one_reader(tmp_path):
     assert [rows[tag] for tag, _ in tags.most_common(10)] == [[count] for _, count in tags.most_common(10)]
 
 
+@pytest.mark.slow
 def test_the_report_reads_a_spreadsheets_file_and_prints_no_control_characters(tmp_path):
     posts = '1;1;"a\r\nb";2020-01-02 10:00;7;<é\x1b[2J>\r\n2;2;5" disk;;;\r\n;;;;;\r\n'
     (tmp_path / "posts.csv").write_bytes((HEADER.replace(",", ";").upper() + posts).encode("utf-8-sig"))
@@ -82,6 +84,7 @@ def test_the_report_reads_a_spreadsheets_file_and_prints_no_control_characters(t
     assert [rows[label] for label in ("question", "answer", "2020-01", "é?[2J")] == [[1, 7], [1, 0], [1], [1]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("content", "problem"),
     [("a,b\n1,2\n", "has no header with"), (HEADER, "no posts"), (HEADER + "1,1,,,many,\n", "not an integer")],

@@ -47,6 +47,7 @@ def test_the_switch_decides_whether_node_and_task_use_memfd(client: Client) -> N
     assert client.submit(has_memfd, client.submit(bytes, 1 << 20)).result(TIMEOUT_SECONDS) == [expected, expected]
 
 
+@pytest.mark.slow
 def test_a_portable_cluster_uses_no_linux_only_api(tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(WITHOUT_LINUX)
     script = """

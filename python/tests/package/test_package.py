@@ -21,6 +21,7 @@ def test_the_version_is_that_of_the_program() -> None:
     assert starling.__version__ == found[1]
 
 
+@pytest.mark.slow
 def test_a_worker_starts_without_the_slow_imports() -> None:
     script = "import sys, starling.worker; print(*sys.modules.keys() & {'asyncio', 'dask', 'numpy', 'pyarrow'})"
     assert subprocess.check_output([sys.executable, "-c", script], cwd=PACKAGE, text=True).split() == []

@@ -34,6 +34,7 @@ def test_a_local_cluster_survives_the_shutdown_of_another_client(client):
     assert client.submit(abs, -3).result() == 3
 
 
+@pytest.mark.slow
 def test_a_local_cluster_starts_whatever_addresses_it_is_given():
     with socket.create_server(("127.0.0.1", 0)) as taken, pytest.warns(UserWarning, match="another port"):
         client = Client(n_workers=1, scheduler_port=taken.getsockname()[1], dashboard_address="http://localhost:0")

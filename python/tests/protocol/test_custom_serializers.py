@@ -117,6 +117,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_a_script_registers_its_own_class(tmp_path: Path) -> None:
     (tmp_path / "job.py").write_text(SCRIPT)
     command = [sys.executable, "-m", "starling", str(tmp_path / "job.py")]

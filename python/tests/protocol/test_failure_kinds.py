@@ -53,6 +53,7 @@ def matches_in(source: str) -> list[str]:
     return found
 
 
+@pytest.mark.slow
 def test_no_module_matches_on_the_text_of_an_error() -> None:
     sources = {str(path.relative_to(PACKAGE)): path.read_text() for path in PACKAGE.rglob("*.py")}
     candidates = {name: text for name, text in sources.items() if "str(" in text or "repr(" in text}
@@ -97,6 +98,7 @@ async def start_worker(address: str, **options) -> None:
     await starling.Worker(address, host="127.0.0.1", **options)
 
 
+@pytest.mark.slow
 def test_a_failure_to_join_has_a_code(tmp_path, monkeypatch) -> None:
     monkeypatch.delenv("STARLING_SECRET", raising=False)
     (other := tmp_path / "secret").write_text("x" * 64)

@@ -81,6 +81,7 @@ def pickles_of(names: dict[str, tuple[str, ...]]) -> dict[bytes, str]:
 RELEASED = pickles_of(SENT) | pickles_of(OTHERS) | pickles_of(SENT_IN_PROTOCOL_10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", ["_calls", "_async", "_client.frame_tables"])
 def test_a_released_name_loads_before_the_package_is_imported(module: str) -> None:
     (pickled, *_) = pickles_of({module: (SENT | OTHERS | SENT_IN_PROTOCOL_10)[module]})

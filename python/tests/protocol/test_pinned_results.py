@@ -14,6 +14,8 @@ from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, ProcessEnded, wait
 
+pytestmark = pytest.mark.slow
+
 
 class Resource:
     def __init__(self, dropped: Path | None = None) -> None:

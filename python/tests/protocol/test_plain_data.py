@@ -80,6 +80,7 @@ def test_the_payload_works(tmp_path: Path) -> None:
     assert (tmp_path / "marker").exists()
 
 
+@pytest.mark.slow
 def test_the_type_of_a_future_loads_its_result_and_watching_does_not(tmp_path: Path) -> None:
     class Folder:
         def __reduce__(self) -> tuple[Any, ...]:

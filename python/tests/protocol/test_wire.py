@@ -68,6 +68,7 @@ def test_shared_memory_cannot_be_changed() -> None:
         os.write(descriptor, b"x")
 
 
+@pytest.mark.slow
 def test_shared_memory_needs_nothing_that_the_python_of_conda_lacks() -> None:
     script = """
 import fcntl, os

@@ -73,6 +73,7 @@ def test_a_value_waits_for_a_scheduler(nodes: Nodes) -> None:
         assert length.result(TIMEOUT_SECONDS) == 2 << 20
 
 
+@pytest.mark.base
 def test_a_dataset_survives_a_restart_of_all_nodes(nodes: Nodes) -> None:
     nodes.start_worker("first")
     with nodes.client() as client:

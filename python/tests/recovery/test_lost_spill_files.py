@@ -51,6 +51,7 @@ def limited_client(tmp_path: Path) -> Iterator[Client]:
         yield client
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("damage", "reader"),
     [*((damage, "task") for damage in DAMAGES), ("folder removed", "peer"), ("truncated", "client")],

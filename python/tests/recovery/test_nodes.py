@@ -31,6 +31,7 @@ def blocking_sum(folder: Path) -> Any:
     return rows.map_blocks(block_until_go, folder, meta=rows._meta).rechunk((1, 16)).sum()
 
 
+@pytest.mark.base
 def test_a_computation_survives_a_killed_worker(nodes: Nodes, tmp_path: Path) -> None:
     nodes.start_worker("first")
     with nodes.client() as client:
@@ -42,6 +43,7 @@ def test_a_computation_survives_a_killed_worker(nodes: Nodes, tmp_path: Path) ->
         assert total.result(TIMEOUT_SECONDS) == 2016
 
 
+@pytest.mark.base
 def test_a_computation_survives_a_killed_scheduler(nodes: Nodes, tmp_path: Path) -> None:
     nodes.start_worker("first")
     with nodes.client() as client:

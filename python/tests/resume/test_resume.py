@@ -35,6 +35,8 @@ from starling._resume.fingerprints.hashing import Facts, Hasher
 from starling._resume.journal import records
 from starling._resume.journal.folder import LocalFolder
 
+pytestmark = pytest.mark.slow
+
 PACKAGE = Path(starling.__file__).parent.parent
 
 
@@ -94,6 +96,7 @@ def mapped(work: Counted, values: Any) -> Callable[[Client], Any]:
     return lambda client: client.gather(client.map(work, values))
 
 
+@pytest.mark.base
 def test_only_new_and_changed_futures_run_again(run: Runs, capsys: pytest.CaptureFixture[str]) -> None:
     values = [1, "two", (3, {"four"}), b"5" * 10_000]
     assert run(mapped(run.work, values[:3])) == values[:3]

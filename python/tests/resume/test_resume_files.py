@@ -26,6 +26,8 @@ from resumed_runs import Runs, Store
 from starling import Client, ResumeError, get_client
 from starling._resume.observing.observer import Unobserved
 
+pytestmark = pytest.mark.slow
+
 PARTS = 4
 cluster, runs, store = resumed_runs.cluster, resumed_runs.runs, resumed_runs.store
 
@@ -134,6 +136,7 @@ def test_rows_that_move_to_another_partition_are_not_doubled(runs: Runs, store: 
     assert numbers_in(store) == list(range(2 * PARTS)) + [99] * (not options)
 
 
+@pytest.mark.base
 def test_files_with_random_names_are_not_doubled(runs: Runs, store: Store) -> None:
     def program() -> None:
         write(store, costly(runs, rows()), name_function=lambda _: f"{uuid.uuid4().hex}.parquet")

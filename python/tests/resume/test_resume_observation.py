@@ -28,6 +28,8 @@ from starling._resume.journal.folder import LocalFolder, open_folder
 from starling._resume.journal.writer import Destination, Writer
 from starling._resume.observing import stamps
 
+pytestmark = pytest.mark.slow
+
 LARGE = stamps.SMALL_BYTES_MAX + 1
 
 

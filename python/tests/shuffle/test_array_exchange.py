@@ -110,6 +110,7 @@ def is_bundled(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) 
     return request.param == "bundled"
 
 
+@pytest.mark.slow
 def test_random_rechunks_give_the_blocks_of_dask(is_bundled: bool) -> None:
     results = []
     for rng in map(random.Random, range(SEEDS)):
@@ -121,6 +122,7 @@ def test_random_rechunks_give_the_blocks_of_dask(is_bundled: bool) -> None:
     assert any(map(count_bundles, results)) == is_bundled
 
 
+@pytest.mark.slow
 def test_random_shuffles_give_the_blocks_of_dask(is_bundled: bool) -> None:
     results = []
     for rng in map(random.Random, range(SEEDS)):

@@ -146,6 +146,7 @@ def paused_sums(folder: Path, prefix: str) -> tuple[dict[Any, Task], list[str]]:
     return graph | {task.key: task for task in sums}, [task.key for task in sums]
 
 
+@pytest.mark.slow
 def test_persisted_partitions_are_all_replaced(cluster: Cluster, tmp_path: Path, caught: Callable[[], str]) -> None:
     futures = cluster.client.get(*shuffle(tmp_path), sync=False)
     wait(futures, TIMEOUT_SECONDS)
@@ -154,6 +155,7 @@ def test_persisted_partitions_are_all_replaced(cluster: Cluster, tmp_path: Path,
     until(lambda: "gave a different output when it ran again" in caught())
 
 
+@pytest.mark.slow
 def test_compute_starts_over_after_it_has_received_a_result(
     cluster: Cluster, tmp_path: Path, caught: Callable[[], str]
 ) -> None:
@@ -170,6 +172,7 @@ def test_rows_are_not_appended_twice(cluster: Cluster, tmp_path: Path) -> None:
         kill_halfway(cluster, tmp_path, lambda: last.compute(scheduler=cluster.client))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_seeded", [False, pytest.param(True, marks=pytest.mark.full_program)])
 def test_a_change_fails_if_the_program_has_seen_a_part(cluster: Cluster, tmp_path: Path, is_seeded: bool) -> None:
     futures = cluster.client.get(*shuffle(tmp_path, is_seeded), sync=False)

@@ -18,6 +18,7 @@ def uses_files(lazy):
     return "partd" in str(list(optimized.__dask_graph__()))
 
 
+@pytest.mark.slow
 @WAYS
 @pytest.mark.parametrize(
     "program",

@@ -90,6 +90,7 @@ def assert_as_by_dask(parts, variants, **options):
             assert (type(actual), actual.attrs) == (type(reference), reference.attrs)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", SHAPES)
 def test_awkward_partitions(shape):
     rng = random.Random(shape)
@@ -99,6 +100,7 @@ def test_awkward_partitions(shape):
     assert_as_by_dask(parts, [(rng.randint(2, count),)], ignore_index=True, selected=[4, 1, 1, 2], npartitions=count)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ignore_index", [False, True])
 @pytest.mark.parametrize("count", [2, 4, 10, 12])
 def test_one_pass_gives_the_result_of_several_stages(count, ignore_index):
@@ -116,6 +118,7 @@ def test_frames_without_rows_or_without_values_of_fixed_width():
     assert_as_by_dask([objects[:0].astype("string[pyarrow]")] * 2, [(1,), (2,)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", ["plain", "nullable", "Arrow", "strings as labels", "unknown categories"])
 def test_keys_are_hashed_as_by_dask(shape):
     frame = SHAPES[shape](edge_case_table(random.Random(shape), 40).to_pandas(), 0)
@@ -141,6 +144,7 @@ def pickled_bytes(values):
     return sum(len(buffer) for value in values for buffer in serialization.dumps_result(value))
 
 
+@pytest.mark.slow
 def test_pieces_hold_only_their_own_rows():
     rows = np.arange(20_000)
     words = pd.array([f"{number:010}" for number in rows], "string[pyarrow]")
@@ -153,6 +157,7 @@ def test_pieces_hold_only_their_own_rows():
     assert len(serialization.dumps_result(write_of(frame, 2)[0])) == 3
 
 
+@pytest.mark.slow
 def test_the_graph_and_the_summaries_grow_with_sources_plus_targets():
     frame = pd.DataFrame({"n": range(5000)})
     expr, _ = lower([frame] * 40, npartitions=4000, selected=range(30))

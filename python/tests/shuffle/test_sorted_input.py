@@ -57,6 +57,7 @@ def test_files_that_are_in_order_only_in_pairs_are_shuffled(tmp_path, ascending)
     assert_frame_equal(frame.set_index("at").compute(), data.set_index("at").sort_index())
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:Series.values")
 @pytest.mark.parametrize(
     ("keys", "missing"),

@@ -15,7 +15,7 @@ from waiting import TIMEOUT_SECONDS
 
 from starling._code import variable_states
 
-pytestmark = pytest.mark.timeout(2 * TIMEOUT_SECONDS)
+pytestmark = [pytest.mark.timeout(2 * TIMEOUT_SECONDS), pytest.mark.slow]
 
 SETTINGS = "GAIN = 1\ndef configure(gain):\n    global GAIN\n    GAIN = gain\n"
 HELPERS = """

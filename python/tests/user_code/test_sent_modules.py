@@ -16,7 +16,7 @@ from nodes import TESTS, Nodes
 from user_program import UserProgram, user_program, write_files
 from waiting import TIMEOUT_SECONDS, until
 
-pytestmark = pytest.mark.timeout(2 * TIMEOUT_SECONDS)
+pytestmark = [pytest.mark.timeout(2 * TIMEOUT_SECONDS), pytest.mark.slow]
 
 PROJECT = {
     "shop/__init__.py": "from . import prices",
@@ -133,6 +133,7 @@ def test_a_task_cannot_ask_for_a_module(user: UserProgram) -> None:
     assert "'never_imported': install the module" in user.error_of("client.submit(lazy).result()")
 
 
+@pytest.mark.base
 def test_functions_of_the_script_bring_their_modules(user: UserProgram) -> None:
     user.run("def inner():\n    from company.geo import points\n    return points.origin()")
     assert user.run("client.submit(inner).result()") == [0, 0]

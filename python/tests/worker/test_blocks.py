@@ -85,6 +85,7 @@ def use_temporaries(count: int) -> int:
     return resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="glibc: only glibc has the settings")
 @pytest.mark.linux_only
 def test_freed_memory_is_reused_and_released_when_idle() -> None:
@@ -98,6 +99,7 @@ def test_freed_memory_is_reused_and_released_when_idle() -> None:
         until(lambda: read_memory_stat(f"/proc/{process}/status", "RssAnon") < busy_bytes - 8 * MIB)
 
 
+@pytest.mark.slow
 def test_spilled_results_come_back_unchanged(limited_client: Client, folder: Path) -> None:
     def overwrite(arrays: list[Any]) -> list[int]:
         sums = [int(array.sum()) for array in arrays]

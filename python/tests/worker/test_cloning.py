@@ -204,6 +204,7 @@ def change(value):
         value.__closure__[0].cell_contents = value.__defaults__ = ("changed",)
 
 
+@pytest.mark.slow
 def test_no_change_to_a_copy_of_a_random_value_reaches_the_next():
     planned = 0
     for seed in range(120):

@@ -12,7 +12,7 @@ from waiting import TIMEOUT_SECONDS, until
 from starling import Client, KilledWorker
 from starling._clusters.deploy.program import _FORK_SAFE, shared_imports
 
-pytestmark = pytest.mark.linux_only
+pytestmark = [pytest.mark.linux_only, pytest.mark.slow]
 
 
 def start(imports="numpy.random,no_such_package", **options):

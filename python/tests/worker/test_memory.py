@@ -15,6 +15,8 @@ from waiting import TIMEOUT_SECONDS, until
 import starling
 from starling import Client
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 
 
@@ -42,6 +44,7 @@ def test_a_process_that_leaks_is_replaced(limited_client: Client) -> None:
     assert max(limited_client.gather(limited_client.map(leak, range(50)))) < 400
 
 
+@pytest.mark.base
 def test_a_task_above_the_limit_fails_with_its_size_and_the_worker_goes_on(limited_client: Client) -> None:
     with pytest.raises(starling.KilledWorker, match=r"fill.*killed at \d+ MiB.*limit of 400 MiB"):
         limited_client.submit(fill, 600 * MIB, TIMEOUT_SECONDS).result()

@@ -15,7 +15,7 @@ from waiting import TIMEOUT_SECONDS, until
 import starling
 from starling import Client, Lock, get_client
 
-pytestmark = pytest.mark.own_cluster
+pytestmark = [pytest.mark.own_cluster, pytest.mark.slow]
 
 
 def hold_the_gil(pid_file: Path | None = None) -> None:

@@ -20,6 +20,8 @@ from waiting import until
 from starling import Client, get_worker, read_only
 from starling._protocol import serialization
 
+pytestmark = pytest.mark.slow
+
 CALLS = 24
 
 

@@ -18,7 +18,7 @@ from waiting import until
 
 from starling import Client, ProcessEnded, wait
 
-pytestmark = pytest.mark.linux_only
+pytestmark = [pytest.mark.linux_only, pytest.mark.slow]
 
 LENGTH = 300_001
 

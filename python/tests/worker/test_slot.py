@@ -23,6 +23,8 @@ from starling import get_client, rejoin, secede
 from starling._protocol import call_format, memfd, serialization, wire
 from starling._protocol.wire import Connection, Frame, Value
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_SECONDS = 60
 
 

@@ -6,8 +6,12 @@ import os
 import time
 from pathlib import Path
 
+import pytest
+
 import starling
 from starling import Client, get_client
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_crash_among_many_small_tasks_fails_only_that_task() -> None:

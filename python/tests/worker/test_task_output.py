@@ -36,6 +36,7 @@ def test_output_precedes_the_result_while_the_event_thread_is_busy(client: Clien
         client.unsubscribe_topic("slow")
 
 
+@pytest.mark.slow
 def test_each_line_is_shown_once_and_in_order(capsys, caplog):
     with caplog.at_level(logging.WARNING), Client(n_workers=1, set_as_default=False) as client:
         for number in range(30):

@@ -23,6 +23,8 @@ from waiting import TIMEOUT_SECONDS, until
 import starling
 from starling import Client, LocalCluster, WorkerPlugin, get_client, get_worker, worker_client
 
+pytestmark = pytest.mark.slow
+
 seen: list[Any] = []
 gate = threading.Event()
 
