@@ -1,40 +1,18 @@
-"""Finds the commit at which a change begins, the files that it touches, and the optional steps that it has to run."""
+"""Reads the working tree and its history: the content of each file, and the files that a change touches."""
 
 from __future__ import annotations
 
-import contextlib
+import hashlib
 import os
 import subprocess
-from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
-from steps import Step
+from records import Records
 
 RELEASED_COMMIT = Path("deploy/check/released-commit")
 
-
-class Records:
-    """The commits at which the regular steps, and each optional one, have last passed. They are files of the cache."""
-
-    def __init__(self, cache: Path | None) -> None:
-        self._cache = cache
-
-    def read(self, step: Step | None = None) -> str | None:
-        """The newest commit that the recorded one and HEAD have in common."""
-        if self._cache:
-            with contextlib.suppress(OSError, ValueError):
-                return git("merge-base", "HEAD", (self._cache / _record_name(step)).read_text())
-        return None
-
-    def write(self, commit: str | None, step: Step | None = None) -> None:
-        if self._cache and commit:
-            with contextlib.suppress(OSError):
-                (self._cache / _record_name(step)).write_text(commit)
-
-
-def _record_name(step: Step | None) -> str:
-    return f"last-passed-{step.name}" if step else "last-passed"
+Tree = dict[str, str]
+"""The digest of each file that git does not ignore, by its path."""
 
 
 def git(*arguments: str) -> str | None:
@@ -43,8 +21,28 @@ def git(*arguments: str) -> str | None:
     return result.stdout.strip() if result.returncode == 0 else None
 
 
+def list_files(*arguments: str) -> list[str]:
+    """Runs a git command that prints paths with `-z`."""
+    return os.fsdecode(subprocess.check_output(["git", *arguments])).split("\0")[:-1]
+
+
 def resolve(commit: str) -> str | None:
     return git("rev-parse", "--verify", f"{commit}^{{commit}}")
+
+
+def read_tree() -> Tree:
+    """Empty outside of a git repository."""
+    if not resolve("HEAD"):
+        return {}
+    tree = {}
+    for name in list_files("ls-files", "-z", "--cached", "--others", "--exclude-standard"):
+        path = Path(name)
+        if path.is_symlink():
+            tree[name] = os.readlink(path)
+        elif path.is_file():
+            is_executable = bool(path.stat().st_mode & 0o100)
+            tree[name] = f"{hashlib.sha256(path.read_bytes()).hexdigest()} {is_executable}"
+    return tree
 
 
 def chosen_base() -> str | None:
@@ -52,59 +50,23 @@ def chosen_base() -> str | None:
 
 
 def find_base(records: Records) -> str | None:
-    """The commit before the change, or None if that is unknown."""
+    """The commit before the change, or None if the history lacks it."""
     if chosen := chosen_base():
         return resolve(chosen)
-    if recorded := records.read():
-        return recorded
+    recorded = records.read_base()
+    if recorded and (common := git("merge-base", "HEAD", recorded)):
+        return common
     fork_point = git("merge-base", "HEAD", "origin/main")
     # A clone of `main` does not show which of its commits are new.
-    return None if fork_point == resolve("HEAD") else fork_point
+    if fork_point and fork_point != resolve("HEAD"):
+        return fork_point
+    return resolve(RELEASED_COMMIT.read_text().strip())
 
 
-def find_step_base(step: Step, records: Records) -> str | None:
-    """A commit at which the step has passed. If no later one is known, that is the last release."""
-    if chosen := chosen_base():
-        return resolve(chosen)
-    return records.read(step) or find_base(records) or resolve(RELEASED_COMMIT.read_text().strip())
-
-
-def record_bases(optional: Sequence[Step], records: Records) -> None:
-    """Call this before a run. A step that then fails or is left out stays due, even if the run's base moves on."""
-    if not chosen_base():
-        for step in optional:
-            records.write(find_step_base(step, records), step)
-        records.write(find_base(records))
-
-
-def due_steps(optional: Sequence[Step], records: Records) -> dict[Step, str]:
-    """The steps that have to run, each with the reason."""
-    reasons = {step: find_reason(step, find_step_base(step, records)) for step in optional}
-    return {step: reason for step, reason in reasons.items() if reason}
-
-
-def find_reason(step: Step, base: str | None) -> str | None:
-    if base is None:
-        return "the base is unknown: see STARLING_CI_BASE in CONTRIBUTING.md"
-    # A page counts only if the step names it.
-    if any(path in step.paths or not path.endswith(".md") for path in changed_files(base, step.paths)):
-        return f"its paths have changed since {base:.8}"
-    if step.command != commands_at(base).get(step.name):
-        return f"its command has changed since {base:.8}"
-    return None
-
-
-def changed_files(base: str, paths: Sequence[str] = ()) -> list[str]:
+def changed_files(base: str) -> list[str]:
     """The files in which the working tree differs from the base. A renamed file is listed with both names."""
-    tracked = subprocess.check_output(["git", "diff", "-z", "--name-only", "--no-renames", base, "--", *paths])
-    untracked = subprocess.check_output(["git", "ls-files", "-z", "--others", "--exclude-standard", "--", *paths])
-    return os.fsdecode(tracked + untracked).split("\0")[:-1]
-
-
-def commands_at(commit: str) -> dict[str, str]:
-    module: dict[str, Any] = {}
-    exec(git("show", f"{commit}:.ci/steps.py") or "", module)
-    return {step.name: step.command for step in module.get("STEPS", ())}
+    tracked = list_files("diff", "-z", "--name-only", "--no-renames", base, "--")
+    return tracked + list_files("ls-files", "-z", "--others", "--exclude-standard")
 
 
 def clean_head() -> str | None:

@@ -62,9 +62,6 @@ base_selection=("${base_packages[@]/#/--package=}")
 # All crates, with all features. The simulation runs the core for hundreds of clusters, so that is optimized a little.
 full_selection=(--workspace --config profile.dev.package.starling-core.opt-level=1)
 full_selection+=(--features "starling-examples/array starling-collections/formats starling-collections/lake")
-# Leaving out the tests of these changes the features of no crate, so nothing is compiled again.
-# shellcheck disable=SC2034
-omissible_packages=(sim starling-arrays starling-entities starling-frame-common starling-kernels starling-lake)
 
 # Builds target/quick/starling-minimal. Selecting its test enables the dependency features that the base crates' tests
 # need, so ./test does not recompile any dependency.

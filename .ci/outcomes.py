@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import textwrap
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -19,6 +20,9 @@ REASONS_MAX = 4
 CARGO_TOTALS = re.compile(r"^(?:test result: \w+\. | +Summary \[.*\] [\d/]+ tests? run: )(.*)$", re.MULTILINE)
 PYTEST_TOTALS = re.compile(r"^(?:=+ )?(\d+ \w+(?:, \d+ \w+)*) in [\d.]+s\b", re.MULTILINE)
 NODEJS_TOTALS = re.compile(r"^(?:#|\N{INFORMATION SOURCE}) (pass|fail) (\d+)$", re.MULTILINE)
+TEST_FAILURE = re.compile(r"^(?: +(?:FAIL|TIMEOUT|SIG[A-Z]+) \[|[.sxX]*[FE][.sxXFE]*(?: +\[ *\d+%\])?$)", re.MULTILINE)
+"""A failed test in nextest's output, or in a line of pytest's progress."""
+COLOR = re.compile(r"\x1b\[[\d;]*m")
 KINDS = {
     **dict.fromkeys(("passed", "pass"), "passed"),
     **dict.fromkeys(("failed", "fail", "error", "errors", "timed"), "failed"),
@@ -66,7 +70,7 @@ class Outcome(NamedTuple):
 def read_outcome(step: Step, status: int, timing: Timing, log: str, records: str) -> Outcome:
     """Builds the outcome of a finished step from its exit code, output and skip records."""
     skips = [Skip(*line.split("\t", 2)) for line in dict.fromkeys(records.split("\n")) if line]
-    log = re.sub(r"\x1b\[[\d;]*m", "", log)
+    log = COLOR.sub("", log)
     cargo_totals = CARGO_TOTALS.findall(log)
     totals = [
         (word, number)
@@ -84,6 +88,10 @@ def read_outcome(step: Step, status: int, timing: Timing, log: str, records: str
     return Outcome(step, has_failed, timing, +counts, skips, re.findall(r"^notice: (.*)", log, re.MULTILINE))
 
 
+def shows_failure(unfinished_log: str) -> bool:
+    return TEST_FAILURE.search(COLOR.sub("", unfinished_log)) is not None
+
+
 def format_counts(counts: Counter[str]) -> str:
     return ", ".join(f"{count:,} {kind}" for kind, count in counts.most_common())
 
@@ -94,15 +102,17 @@ def allowed_needs() -> set[str]:
 
 
 def print_times(outcomes: Sequence[Outcome]) -> None:
-    print(f"\n{'Seconds:':22}   wall    CPU")
+    print(f"\n{'Seconds:':28}   wall    CPU")
     for outcome in outcomes:
-        print(f"  {outcome.step.name:20}{outcome.timing.wall:7.0f}{outcome.timing.cpu:7.0f}  {outcome}")
+        print(f"  {outcome.step.name:26}{outcome.timing.wall:7.0f}{outcome.timing.cpu:7.0f}  {outcome}")
 
 
 def print_left_out(left_out: Mapping[str, Sequence[Step]]) -> None:
     for reason, steps in left_out.items():
         if steps:
-            print(f"\nLeft out ({reason}):", *(f"  {step.name:20} {step.purpose}" for step in steps), sep="\n")
+            names = ", ".join(step.name for step in steps)
+            print(f"\nNot run ({reason}):")
+            print(textwrap.fill(names, width=120, initial_indent="  ", subsequent_indent="  ", break_on_hyphens=False))
 
 
 def print_summary(outcomes: Sequence[Outcome], left_out: Mapping[str, Sequence[Step]], seconds: float) -> bool:

@@ -7,11 +7,11 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from outcomes import Outcome, Timing, read_outcome
+from outcomes import Outcome, Timing, read_outcome, shows_failure
 from steps import ALONE, Step
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -19,20 +19,22 @@ LOGS = ROOT / "target" / "logs"
 FAILED_LINES_MAX = 300
 POLL_SECONDS = 0.1
 TERMINATION_SECONDS = 20
+HANG_MARGIN_SECONDS = 5 * 60
 
 
 class Deadline(NamedTuple):
-    """The limits of an optional step. The first two are values of `time.monotonic`."""
+    """The limits of a step of the queue."""
 
-    start: float
     end: float
-    hang_seconds: float
-    """A step that is stopped after running for so long has failed. Otherwise it was only late."""
-    reserved_seconds: Mapping[Step, float] = {}
-    """The time that each regular step still needs, unless it has ended."""
+    """A value of `time.monotonic`."""
+    recorded_seconds: float
 
-    def allows_start(self, unfinished: Sequence[Step]) -> bool:
-        return time.monotonic() + sum(self.reserved_seconds.get(step, 0) for step in unfinished) < self.start
+    def allows_start(self) -> bool:
+        return time.monotonic() + self.recorded_seconds <= self.end
+
+    def is_hung(self, seconds: float) -> bool:
+        """True if a step that is stopped after running for so long has failed. Otherwise it was only late."""
+        return seconds > 2 * self.recorded_seconds + HANG_MARGIN_SECONDS
 
 
 class RunningStep:
@@ -69,10 +71,27 @@ class RunningStep:
         log = self.log.read_text(errors="replace")
         outcome = read_outcome(self.step, self.process.returncode, timing, log, self.skips.read_text())
         if outcome.has_failed:
-            lines = [line for line in log.splitlines() if not line.lstrip().startswith("PASS [")]
-            print(*lines[-FAILED_LINES_MAX:], f"The whole output is in {self.log}", sep="\n")
+            self.print_log()
         print(f"{time.strftime('%T')} {self.step.name}: {outcome} after {timing.wall:.0f} s", flush=True)
         return outcome
+
+    def judge_stopped(self, deadline: Deadline, log: str, seconds: float) -> Outcome | None:
+        """A step that was stopped has failed if it hung, or if its log at the deadline shows a failed test."""
+        print(f"{time.strftime('%T')} {self.step.name}: stopped at the deadline after {seconds:.0f} s", flush=True)
+        if deadline.is_hung(seconds):
+            problem = f"its recorded time is only {deadline.recorded_seconds:.0f} s"
+        elif shows_failure(log):
+            problem = "a test had failed by then"
+        else:
+            return None
+        self.print_log()
+        print(f"{time.strftime('%T')} {self.step.name}: FAILED, since {problem}", flush=True)
+        return read_outcome(self.step, 1, Timing(seconds, 0), log="", records="")
+
+    def print_log(self) -> None:
+        lines = self.log.read_text(errors="replace").splitlines()
+        lines = [line for line in lines if not line.lstrip().startswith("PASS [")]
+        print(*lines[-FAILED_LINES_MAX:], f"The whole output is in {self.log}", sep="\n")
 
     def set_niceness(self, niceness: int) -> None:
         """Where Linux gives each session an equal share of the CPU, `nice` has no effect on other steps."""
@@ -117,38 +136,71 @@ def steps_to_start(ready: Sequence[Step], running: Sequence[Step]) -> list[Step]
     return starting
 
 
-def run_steps(steps: Sequence[Step], deadlines: Mapping[Step, Deadline]) -> list[Outcome]:
-    """Runs the steps, earlier ones first.
+def drop_dependents(failed: Step, waiting: Sequence[Step]) -> list[Step]:
+    """The waiting steps that do not need the failed one, also not indirectly."""
+    remaining = [step for step in waiting if failed.name not in step.needs]
+    for step in waiting:
+        if failed.name in step.needs:
+            remaining = drop_dependents(step, remaining)
+    return remaining
 
-    A step has no outcome if one that it needs has failed, or if it has missed a deadline.
+
+def find_candidates(waiting: Sequence[Step], deadlines: Mapping[Step, Deadline]) -> list[Step]:
+    """The queue waits until every step of the gate has started."""
+    gate = [step for step in waiting if step not in deadlines]
+    return gate or [step for step in waiting if deadlines[step].allows_start()]
+
+
+def stop_at_deadline(late: Sequence[RunningStep], deadlines: Mapping[Step, Deadline]) -> list[Outcome]:
+    """Returns the failures among these steps."""
+    now = time.monotonic()
+    # The signal makes tests fail, so the logs are read before it.
+    logs = [each.log.read_text(errors="replace") for each in late]
+    stop(late)
+    failures = []
+    for each, log in zip(late, logs, strict=True):
+        if failure := each.judge_stopped(deadlines[each.step], log, now - each.started):
+            failures.append(failure)
+    return failures
+
+
+def run_steps(
+    steps: Sequence[Step], deadlines: Mapping[Step, Deadline], on_outcome: Callable[[Outcome], None]
+) -> list[Outcome]:
+    """Runs the steps, earlier ones first. Those with a deadline are the queue, and the others the gate.
+
+    A step has no outcome if one that it needs has not passed, or if it has missed its deadline.
     """
     waiting, running, outcomes = list(steps), list[RunningStep](), list[Outcome]()
     not_passed = {step.name for step in steps}
     try:
         while True:
-            unfinished = waiting + [each.step for each in running]
-            in_time = [step for step in waiting if step not in deadlines or deadlines[step].allows_start(unfinished)]
-            ready = [step for step in in_time if not_passed.isdisjoint(step.needs)]
+            ready = [step for step in find_candidates(waiting, deadlines) if not_passed.isdisjoint(step.needs)]
             for step in steps_to_start(ready, [each.step for each in running]):
                 waiting.remove(step)
                 running.append(RunningStep(step))
             if not running:
                 return outcomes
             time.sleep(POLL_SECONDS)
+
             must_yield = any(each.step.load == ALONE for each in running)
+            ended, late = list[Outcome](), list[RunningStep]()
             for each in list(running):
                 each.set_niceness(19 if must_yield and each.step.can_yield else 0)
                 if outcome := each.poll():
                     running.remove(each)
-                    outcomes.append(outcome)
-                    if not outcome.has_failed:
-                        not_passed.remove(each.step.name)
+                    ended.append(outcome)
                 elif each.step in deadlines and time.monotonic() > deadlines[each.step].end:
-                    stop([each])
-                    running.remove(each)
-                    print(f"{time.strftime('%T')} {each.step.name}: stopped unfinished; see {each.log}", flush=True)
-                    seconds = time.monotonic() - each.started
-                    if seconds > deadlines[each.step].hang_seconds:
-                        outcomes.append(read_outcome(each.step, 1, Timing(seconds, 0), log="", records=""))
+                    late.append(each)
+            ended += stop_at_deadline(late, deadlines)
+            running = [each for each in running if each not in late]
+
+            for outcome in ended:
+                outcomes.append(outcome)
+                on_outcome(outcome)
+                if outcome.has_failed:
+                    waiting = drop_dependents(outcome.step, waiting)
+                else:
+                    not_passed.remove(outcome.step.name)
     finally:
         stop(running)

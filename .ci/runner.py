@@ -1,4 +1,4 @@
-"""The command line of `./test`: selects steps of `steps.py`, runs them, and prints the summary."""
+"""The command line of `./test`: selects steps, runs them, and prints the summary."""
 
 from __future__ import annotations
 
@@ -12,67 +12,62 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple
 
 import changes
-import rust_packages
+import planning
 import times
-from changes import Records
-from outcomes import print_left_out, print_summary
-from pool import LOGS, ROOT, Deadline, run_steps
-from steps import BASE, OPTIONAL, PACKAGES, REGULAR, RELEASE, STEPS, Step
+from inputs import digest_inputs
+from outcomes import Outcome, print_left_out, print_summary
+from planning import Plan
+from pool import LOGS, ROOT, Deadline, drop_dependents, run_steps
+from records import Records, UnitRecord
+from steps import BASE, PACKAGES, RELEASE, Step
+from units import list_steps, list_units
 
 CACHE = ROOT / ".ci/cache"
-BUSY_CORES = 1.9
-"""How many of 2 cores a run keeps busy, on average."""
-PLANNED_END_MINUTE = 75
-"""An optional step starts only if its recorded time, and that of the unfinished regular steps, ends before this."""
-FORCED_END_MINUTE = 84
-"""One that is slower than its record is stopped here, so that a run ends within the 90 minutes that CI allows."""
-INSTALLATION_SECONDS = 15 * 60
-"""The time that a step may need for what its record has found in the cache."""
-
-
-class Plan(NamedTuple):
-    reasons: dict[Step, str]
-    """The steps to run."""
-    left_out: dict[str, list[Step]]
-    """The others, by reason."""
-    rust_packages: set[str] | None
-    """The packages whose slow tests run. None stands for all."""
+HOW_TO_RUN_THE_REST = """
+These were the quick tests. The others also need a C++ compiler and cargo-nextest:
+  ./test --due        the slow tests, SQL and the deployments, unless they have passed on their present inputs: hours
+  ./test --due STEP   one of these, such as python-client; ./test --list has the names
+  .ci/run             what a change must pass, within 75 minutes
+  ./test --release    everything"""
 
 
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="./test",
         allow_abbrev=False,
-        description="Tests the Rust crates of the minimal program, and the Python package on that program.",
+        description="Runs the quick tests of the minimal program's Rust crates, and of the Python package on it.",
         epilog="Other arguments go to cargo-nextest, for all crates: ./test -E 'package(node)'",
     )
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--release", "--all", action="store_true", help="run every step")
-    mode.add_argument("--ci", action="store_true", help="run the regular steps, and the optional ones that are due")
+    mode.add_argument("--ci", action="store_true", help="run the gate, and then what is due, until the deadline")
     mode.add_argument("--rest", action="store_true", help="the same, without the steps of a plain ./test")
+    mode.add_argument("--due", nargs="*", metavar="STEP", help="build and run what is due, or those of these steps")
     mode.add_argument("--only", nargs="+", metavar="STEP", help="run these steps, on the builds that are there")
-    mode.add_argument("--plan", action="store_true", help="print what --ci would run, why, and for how long")
+    mode.add_argument("--plan", action="store_true", help="print the gate, what is due and why, and the deadline")
     mode.add_argument("--set-base", metavar="COMMIT", help="note in the cache that this commit has passed CI")
     mode.add_argument("--list", action="store_true", help="list the steps")
     mode.add_argument("--record", nargs="+", metavar="STEP", help="copy the latest times of steps to .ci/times.tsv")
     mode.add_argument("--doc", action="store_true", help="run the examples in Rust's documentation")
     mode.add_argument("--no-doc", action="store_true", help="run all other Rust tests")
     options, extra_args = parser.parse_known_args()
+    step_names = {step.name for step in list_steps()}
     modes = {name for name, value in vars(options).items() if value not in (None, False)}
     if extra_args and modes - {"doc", "no_doc"}:
         parser.error(f"unrecognized arguments: {' '.join(extra_args)}")
-    if not modes and extra_args and extra_args[0] in {step.name for step in STEPS}:
+    if not modes and extra_args and extra_args[0] in step_names:
         parser.error(f"{extra_args[0]} is a step: put --only before it, or --no-doc for the Rust tests of that name")
     options.is_plain = not (modes or extra_args)
     is_rust = extra_args or options.doc or options.no_doc
     options.rust_command = is_rust and shlex.join([".ci/rust-tests", "doc" if options.doc else "all", *extra_args])
     if options.set_base and not changes.resolve(options.set_base):
         parser.error(f"{options.set_base} is not a commit of this clone")
-    if unknown := set(options.only or options.record or ()) - {step.name for step in STEPS}:
+    if unknown := set(options.only or options.record or options.due or ()) - step_names:
         parser.error(f"there is no step {', '.join(sorted(unknown))}: ./test --list has the names")
+    if outside := set(options.due or ()) - {unit.name for unit in list_units()}:
+        parser.error(f"{', '.join(sorted(outside))} is not in the queue, and so is never due: use --only")
     return options
 
 
@@ -81,53 +76,37 @@ def find_cache() -> Path | None:
     return Path(entries).parent if entries else None
 
 
-def plan_ci(records: Records) -> Plan:
-    reasons = dict.fromkeys(BASE + REGULAR, "always") | changes.due_steps(OPTIONAL, records)
-    left_out = {
-        "their paths are unchanged": [step for step in OPTIONAL if step not in reasons],
+def print_plan(plan: Plan, records: Records) -> None:
+    print("The gate, which always runs:")
+    for step in plan.gate:
+        print(f"  {step.name:26}{times.expected_seconds(step, records):5.0f} s  {step.purpose}")
+    print("\nDue and not run yet, in this order:" if plan.due else "\nNothing is due.")
+    for unit in plan.due:
+        print(f"  {unit.step.name:26}{times.expected_seconds(unit.step, records):5.0f} s  {unit.reason}")
+    print(f"\nThe queue stops at minute {plan.deadline.minute}, since {plan.deadline.reason}.")
+
+
+def list_unplanned(plan: Plan) -> dict[str, list[Step]]:
+    due = {unit.step for unit in plan.due}
+    return {
+        "they have passed on their present inputs": [unit for unit in list_units() if unit not in due],
         "only ./test --release runs them": RELEASE,
     }
-    base = changes.find_base(records)
-    packages = rust_packages.find_affected(changes.changed_files(base)) if base else None
-    return Plan(reasons, left_out, packages)
 
 
-def print_plan(plan: Plan) -> None:
-    recorded = times.read(times.COMMITTED)
-    for step, reason in plan.reasons.items():
-        print(f"  {step.name:20} {recorded[step.name].cpu:4.0f} CPU-s  {reason}")
-    minutes = sum(recorded[step.name].cpu for step in plan.reasons) / BUSY_CORES / 60
-    print(f"With all of Rust's tests and cached dependencies, that takes {minutes:.0f} minutes on 2 cores.")
-    if plan.rust_packages is None:
-        print("Rust's slow tests run for all packages, since the base is unknown.")
-    else:
-        print(f"Rust's slow tests run for: {', '.join(sorted(plan.rust_packages)) or 'no package'}.")
-
-
-def find_deadlines(steps: Sequence[Step]) -> dict[Step, Deadline]:
-    """The deadlines of the optional steps. They count from the start of `.ci/run`, or else from now."""
+def find_deadlines(queue: Sequence[Step], minute: int, records: Records) -> dict[Step, Deadline]:
+    """The minutes count from the start of `.ci/run`, or else from now."""
     elapsed = time.time() - float(os.environ.get("STARLING_CI_STARTED") or time.time())
-    started = time.monotonic() - elapsed
-    recorded = times.read(times.COMMITTED)
-    reserved_seconds = {step: recorded[step.name].cpu / BUSY_CORES for step in steps if not step.paths}
-    return {
-        step: Deadline(
-            start=started + 60 * PLANNED_END_MINUTE - recorded[step.name].wall,
-            end=started + 60 * FORCED_END_MINUTE,
-            hang_seconds=2 * recorded[step.name].wall + INSTALLATION_SECONDS,
-            reserved_seconds=reserved_seconds,
-        )
-        for step in steps
-        if step.paths
-    }
+    end = time.monotonic() - elapsed + 60 * minute
+    return {step: Deadline(end, times.expected_seconds(step, records)) for step in queue}
 
 
 def set_base(commit: str) -> None:
-    subprocess.run([CACHE, "restore", "quick"])
+    subprocess.run([CACHE, "create"], stdout=subprocess.DEVNULL)
     cache = find_cache()
     if cache is None:
         sys.exit("error: there is no cache to keep the base: set STARLING_CI_BASE for each run instead")
-    Records(cache).write(changes.resolve(commit))
+    Records(cache).write_base(changes.resolve(commit) or commit)
 
 
 def record_times(names: Sequence[str]) -> None:
@@ -137,61 +116,103 @@ def record_times(names: Sequence[str]) -> None:
     times.update(times.COMMITTED, {name: latest[name] for name in names})
 
 
+class UnitRecorder:
+    """Records each unit as it ends, so that a run that is killed keeps its passes."""
+
+    def __init__(self, records: Records) -> None:
+        self._records = records
+        self._tree = changes.read_tree()
+        self._passed_steps: set[str] = set()
+
+    def record(self, outcome: Outcome) -> None:
+        step = outcome.step
+        if not outcome.has_failed:
+            self._passed_steps.add(step.name)
+        if not step.is_unit:
+            return
+        if outcome.has_failed:
+            self._records.write_unit(step.name, self._records.read_unit(step.name)._replace(passed_digest=None))
+            return
+        digest = digest_inputs(step, self._tree)
+        is_unchanged = digest == digest_inputs(step, changes.read_tree())
+        # Without the steps that it needs, it may have tested an old build.
+        if outcome.is_complete and is_unchanged and self._passed_steps.issuperset(step.needs):
+            self._records.write_unit(step.name, UnitRecord(digest, outcome.timing.wall))
+
+
 def run(
-    selected: Sequence[Step], left_out: Mapping[str, Sequence[Step]], records: Records, is_planned: bool = False
+    selected: Sequence[Step],
+    left_out: Mapping[str, Sequence[Step]],
+    records: Records,
+    deadlines: Mapping[Step, Deadline] | None = None,
 ) -> bool:
-    """Returns whether the steps have passed, and records that. A planned run may leave out optional steps."""
+    """Runs the steps in this order, records their outcomes, and returns whether none has failed."""
     started = time.monotonic()
-    head = changes.clean_head()
-    deadlines = find_deadlines(selected) if is_planned else {}
-    outcomes = run_steps(sorted(times.longest_first(selected), key=lambda step: step in deadlines), deadlines)
+    outcomes = run_steps(selected, deadlines or {}, UnitRecorder(records).record)
     finished = [outcome.step for outcome in outcomes]
     times.update(times.LATEST, {each.step.name: each.timing for each in outcomes if each.verdict == "passed"})
     times.write_parts(finished)
 
-    if head == changes.clean_head():
-        passed = {outcome.step for outcome in outcomes if outcome.is_complete}
-        for step in passed.intersection(OPTIONAL):
-            records.write(head, step)
-        # Only `.ci/run` lints the Rust tests that it builds.
-        is_ci = is_planned and "STARLING_CI_STARTED" in os.environ
-        if is_ci and passed.issuperset(BASE + REGULAR) and not changes.chosen_base():
-            records.write(head)
-
     unfinished = [step for step in selected if step not in finished]
-    failed = {outcome.step.name for outcome in outcomes if outcome.has_failed}
-    late = [step for step in unfinished if step in deadlines and failed.isdisjoint(step.needs)]
+    late = unfinished
+    for outcome in outcomes:
+        if outcome.has_failed:
+            late = drop_dependents(outcome.step, late)
     reasons = {
         "a step that they need has failed": [step for step in unfinished if step not in late],
-        f"they could not end before minute {PLANNED_END_MINUTE}, and stay due": late,
+        "they could not end before the deadline, and stay due": [step for step in late if step.is_unit],
     }
     return print_summary(outcomes, {**left_out, **reasons}, time.monotonic() - started)
 
 
+def run_ci(plan: Plan, records: Records, has_base: bool = True) -> bool:
+    """Runs the gate, and then the queue. Without `has_base`, a plain `./test` is taken to have passed."""
+    print_plan(plan, records)
+    planning.remember_waiting(plan.due, records)
+    steps = planning.add_needs([*plan.gate, *(unit.step for unit in plan.due)], list_steps())
+    queue = [step for step in steps if step not in plan.gate]
+    gate = [step for step in plan.gate if has_base or step not in BASE or step.name in PACKAGES]
+    deadlines = find_deadlines(queue, plan.deadline.minute, records)
+    return run([*times.longest_first(gate), *queue], list_unplanned(plan), records, deadlines)
+
+
+def run_due(plan: Plan, names: Sequence[str], records: Records) -> bool:
+    due = [unit.step for unit in plan.due]
+    selected = [step for step in due if not names or step.name in names]
+    left_out = {
+        **list_unplanned(plan),
+        "they are not named, and stay due": [each for each in due if each not in selected],
+    }
+    return run(planning.add_needs(selected, list_steps()), left_out, records)
+
+
 def run_selection(options: argparse.Namespace, records: Records) -> bool:
     if options.is_plain:
-        print("From nothing this takes 10 to 15 minutes on 2 cores. It builds in target/.")
+        print("After ./demo this takes up to 10 minutes on 2 cores, and without it 5 more. It builds in target/.")
         print("Cargo and pip keep their downloads in your home folder.")
-        return run(BASE, {"./test --release runs them": [step for step in STEPS if step not in BASE]}, records)
+        has_passed = run(times.longest_first(BASE), {}, records)
+        print(HOW_TO_RUN_THE_REST)
+        return has_passed
     if command := options.rust_command:
         return run([Step("rust", f"{command}, with its output in {LOGS}/rust.log", command)], {}, records)
     if options.only:
-        return run([step for step in STEPS if step.name in options.only], {}, records)
+        return run(times.longest_first([step for step in list_steps() if step.name in options.only]), {}, records)
     if not shutil.which("cargo-nextest") or not shutil.which("c++"):
         sys.exit("error: these steps need a C++ compiler, and `cargo install --locked cargo-nextest`")
     if options.release:
         print("This takes hours on 2 cores. As root, some steps install Debian's packages, and say so.")
-        return run(STEPS, {}, records)
-    changes.record_bases(OPTIONAL, records)
-    plan = plan_ci(records)
-    if options.rest:
-        for step in BASE:
-            if step.name not in PACKAGES:
-                del plan.reasons[step]
-    if plan.rust_packages is not None:
-        os.environ[rust_packages.VARIABLE] = " ".join(sorted(plan.rust_packages))
-    print_plan(plan)
-    return run(list(plan.reasons), plan.left_out, records, is_planned=True)
+        return run(times.longest_first(list_steps()), {}, records)
+
+    plan = planning.make_plan(list_units(), changes.read_tree(), records)
+    if options.due is not None:
+        return run_due(plan, options.due, records)
+    head = changes.clean_head()
+    has_passed = run_ci(plan, records, has_base=not options.rest)
+    # Only `.ci/run` lints the Rust that it builds.
+    is_whole = options.ci and "STARLING_CI_STARTED" in os.environ and not changes.chosen_base()
+    if has_passed and is_whole and head and head == changes.clean_head():
+        records.write_base(head)
+    return has_passed
 
 
 def run_with_cache(options: argparse.Namespace) -> bool:
@@ -212,11 +233,12 @@ def main() -> int:
     """Returns the exit code."""
     options = parse_options()
     if options.list:
-        print(*(f"{step.name:20} {step.purpose}" for step in STEPS), sep="\n")
+        print(*(f"{step.name:26} {step.purpose}" for step in list_steps()), sep="\n")
     elif options.plan:
-        plan = plan_ci(Records(find_cache()))
-        print_plan(plan)
-        print_left_out(plan.left_out)
+        records = Records(find_cache())
+        plan = planning.make_plan(list_units(), changes.read_tree(), records)
+        print_plan(plan, records)
+        print_left_out(list_unplanned(plan))
     elif options.set_base:
         set_base(options.set_base)
     elif options.record:

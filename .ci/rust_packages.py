@@ -5,15 +5,11 @@ from __future__ import annotations
 import functools
 import json
 import subprocess
-from collections.abc import Iterable
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import NamedTuple
 
 from pool import ROOT
-
-VARIABLE = "STARLING_RUST_PACKAGES"
-"""If it is set, `.ci/rust-tests` and `.ci/rustdoc` leave out the slow tests of the packages that it does not name."""
 
 COMMON_INPUTS = (
     "Cargo.*",
@@ -22,10 +18,9 @@ COMMON_INPUTS = (
     ".cargo/*",
     ".config/*",
     ".ci/minimal.sh",
-    ".ci/run",
     ".ci/rust*",
     ".ci/skip",
-    ".ci/steps.py",
+    ".ci/slow-rust-tests",
     ".ci/venv",
 )
 """A change of these affects every package."""
@@ -40,7 +35,7 @@ OUTSIDE_INPUTS = {
     "docs/arrays.md": "starling",
     "fuzz/*": "starling-testing",
 }
-"""What a package reads outside its own folder and those of its dependencies. The tests of all pages always run."""
+"""What a package reads outside its own folder and those of its dependencies."""
 
 UNUSED_BY_CARGO = (
     "*/README.md",
@@ -57,6 +52,7 @@ class Package(NamedTuple):
     folder: Path
     dependencies: frozenset[str]
     dev_dependencies: frozenset[str]
+    has_tests: bool
 
 
 @functools.cache
@@ -68,16 +64,20 @@ def read_workspace() -> list[Package]:
             folder=Path(package["manifest_path"]).parent.relative_to(ROOT),
             dependencies=frozenset(each["name"] for each in package["dependencies"] if each["kind"] != "dev"),
             dev_dependencies=frozenset(each["name"] for each in package["dependencies"] if each["kind"] == "dev"),
+            has_tests=any(target["test"] for target in package["targets"]),
         )
         for package in json.loads(metadata)["packages"]
     ]
 
 
-def find_affected(changed_files: Iterable[str]) -> set[str]:
+@functools.cache
+def find_affected(changed_file: str) -> frozenset[str]:
+    return add_dependents(frozenset(find_readers(changed_file)))
+
+
+@functools.cache
+def add_dependents(affected: frozenset[str]) -> frozenset[str]:
     packages = read_workspace()
-    affected: set[str] = set()
-    for path in changed_files:
-        affected |= find_readers(path)
     while dependents := {package.name for package in packages if package.dependencies & affected} - affected:
         affected |= dependents
     # A dev-dependency changes the tests of a package, but not what its dependents link.
@@ -96,5 +96,5 @@ def find_readers(path: str) -> set[str]:
 
 def find_owner(path: str) -> Package | None:
     """The innermost package whose folder contains this file."""
-    containing = [package for package in read_workspace() if Path(path).is_relative_to(package.folder)]
+    containing = [package for package in read_workspace() if path.startswith(f"{package.folder}/")]
     return max(containing, key=lambda package: len(package.folder.parts), default=None)

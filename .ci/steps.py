@@ -1,4 +1,4 @@
-"""The steps of `./test`. CONTRIBUTING.md says how to add one."""
+"""The steps of `./test`, apart from those that `units.py` derives from folders and packages."""
 
 from __future__ import annotations
 
@@ -24,7 +24,15 @@ class Step(NamedTuple):
     can_yield: bool = False
     """True if it has no timers. It then uses the CPU time that a step with the load ALONE leaves."""
     paths: tuple[str, ...] = ()
-    """If it has any, the step is optional: CI runs it after a change of these."""
+    """The inputs of a unit of the queue: folders, files or globs."""
+    packages: tuple[str, ...] = ()
+    """All that can affect these Rust packages is an input too."""
+    folder: str = ""
+    """The inputs in this folder are its own, whose change moves it to the front. Without a folder, all are."""
+
+    @property
+    def is_unit(self) -> bool:
+        return bool(self.paths or self.packages)
 
 
 PYTHON = "../target/python/bin/python"
@@ -39,7 +47,8 @@ PACKAGES = ("python-packages",)
 MINIMAL = ("minimal-build", *PACKAGES)
 FULL = ("full-build", *PACKAGES)
 CARGO = ("cargo",)
-SHARDS = (1, 2, 3, 4)
+SHARDS = (1, 2)
+UPGRADE = "upgrade"
 VERSION_PATHS = ("python/versions", "python/pyproject.toml", "python/starling/_dask_compat", "python/tests/conftest.py")
 
 
@@ -55,19 +64,20 @@ BASE = [
     *(
         Step(
             f"python-{shard}",
-            "a part of the Python package's tests, on real nodes",
-            f"{ON_MINIMAL} {PYTEST} --shard {shard}/{len(SHARDS)}",
+            "a part of the Python package's quick tests, on real nodes",
+            f"{ON_MINIMAL} {PYTEST} --part base --shard {shard}/{len(SHARDS)}",
             MINIMAL,
         )
         for shard in SHARDS
     ),
     # Clusters with timers have the machine to themselves.
-    Step("rust-base", "the Rust crates of the minimal program", ".ci/rust-tests base", ("base-build",), ALONE),
+    Step("rust-base", "the quick tests of the minimal program's crates", ".ci/rust-tests base", ("base-build",), ALONE),
 ]
 
-# CI always runs these, too.
-REGULAR = [
-    build("full-build", "the full program and its tests", ".ci/rust-tests due --no-run", "base-build"),
+# CI always runs these, whole. A new test belongs in the queue, so that the gate keeps its size.
+GATE = [
+    *BASE,
+    build("full-build", "the full program, and those of earlier releases", ".ci/rust-tests programs", "base-build"),
     Step("demo", "the README's first command", "PIP_CONSTRAINT=.ci/pins/first-hour.txt ./demo", ("base-build",)),
     Step(
         "first-hour",
@@ -76,16 +86,10 @@ REGULAR = [
         needs=(*PACKAGES, "demo"),
     ),
     Step(
-        "blocks",
-        "fast blocks with flox, Numba and Zarr",
-        "STARLING_PROGRAM=target/quick/starling-minimal python/tests/blocks/check",
-        needs=MINIMAL,
-    ),
-    Step(
         "lints",
         "format, lints and types of Rust, Python and scripts; licences",
         """cargo fmt --all --check; python/check --lint; bench/check; .ci/lint-python target/python docs/site
-        .ci/lint-python target/python .ci/cache .ci/{changes,outcomes,pool,runner,rust_packages,steps,times}.py
+        .ci/lint-python target/python .ci/cache $(ls .ci/*.py | grep -vE '/(test_|conftest)')
         .ci/lint-python target/python integration-tests/compat/*.py
         .ci/lint-python --no-types target/python .ci crates
         .ci/lint-python --no-types target/python integration-tests/{entities,first-hour,platforms,tests,upgrade}
@@ -99,48 +103,39 @@ REGULAR = [
         needs=PACKAGES,
     ),
     Step("manual", "the site of the manual, with its links", "docs/site/build"),
-    Step(
-        "python-leaving",
-        "Python's tests of workers that retire or get signals",
-        f"{ON_FULL} {PYTEST} tests/clusters/test_leaving.py",
-        needs=FULL,
-        load=WAITING,
-    ),
-    Step(
+    build(
         "rust-docs",
-        "Rust's documentation and its examples",
+        "Rust's documentation, and its API as JSON",
         "RUSTDOC=$PWD/.ci/rustdoc .ci/rust-tests doc",
-        needs=FULL,
-        locks=CARGO,
-    ),
-    *(
-        Step(
-            f"python-full-{shard}",
-            "a part of Python's tests of SQL and of random faults",
-            f"{ON_FULL} {PYTEST} --shard {shard}/{len(SHARDS)} -m full_program --ignore tests/clusters/test_leaving.py",
-            FULL,
-        )
-        for shard in SHARDS
+        "full-build",
     ),
     Step(
         "promises",
         "programs, files and the API of earlier releases",
-        "integration-tests/compat/check",
+        "integration-tests/compat/check --ignore integration-tests/compat/test_rust_api.py",
         needs=(*FULL, "rust-docs"),
     ),
     Step(
         "maintainer-checks",
-        "the maintainers' own checks of earlier releases, in ../shared",
-        """[ -d ../shared/compat ] || { .ci/skip shared-folder "there is no ../shared/compat"; exit 77; }
-        ../shared/compat/check-python target/debug/node target/python/bin/python
-        RELEASED_PROGRAM=target/debug/released-program ../shared/compat/check""",
+        "the maintainers' own checks of earlier releases",
+        """checks=${STARLING_MAINTAINER_CHECKS:-}
+        [ -n "$checks" ] || { .ci/skip maintainer-checks "STARLING_MAINTAINER_CHECKS is not set"; exit 77; }
+        "$checks/check-python" target/debug/node target/python/bin/python
+        RELEASED_PROGRAM=target/debug/released-program "$checks/check\"""",
         needs=FULL,
     ),
     Step("counts", "the client's work in ten tiny workloads", "bench/counts/check", FULL),
-    Step("rust-full", "SQL, arrays, formats, the simulation, whole clusters", ".ci/rust-tests due", FULL, ALONE),
 ]
 
-# CI runs these if their paths or their command have changed, and if they end in time.
+# It joins the gate after a change of Rust. Otherwise it runs before the first unit that needs it.
+TEST_BUILD = build(
+    "test-build",
+    "the Rust tests beyond the base",
+    ".ci/rust-tests minimal --no-run; .ci/rust-tests full --no-run",
+    "full-build",
+)
+
+# Units of the queue. Their inputs are only the paths that they are most likely to find a fault in.
 OPTIONAL = [
     Step(
         "first-hour-rust",
@@ -158,6 +153,13 @@ OPTIONAL = [
             "examples",
             "integration-tests/first-hour",
         ),
+    ),
+    Step(
+        "api-check",
+        "that the check of Rust's API notices each kind of break",
+        "integration-tests/compat/check -k test_rust_api.py",
+        needs=FULL,
+        paths=(".ci/rustdoc", "Cargo.toml", "integration-tests/compat/*.py"),
     ),
     Step(
         "installs",
@@ -179,7 +181,7 @@ OPTIONAL = [
         paths=("integration-tests/outside", "crates/macros"),
     ),
     Step(
-        "upgrade",
+        UPGRADE,
         "rolling upgrades from the previous protocol",
         f"{AS_USER} integration-tests/upgrade/check target/debug/node",
         needs=FULL,
@@ -321,7 +323,7 @@ OPTIONAL = [
         "portable",
         "the code for systems other than Linux",
         "integration-tests/platforms/portable",
-        needs=FULL,
+        needs=(*FULL, TEST_BUILD.name),
         load=ALONE,
         paths=(
             "integration-tests/platforms/portable",
@@ -373,10 +375,11 @@ RELEASE = [
     ),
     Step(
         "python-again",
-        "the Python tests of the base, on the full program",
-        f"{ON_FULL} {PYTEST} -m 'not full_program'",
-        needs=FULL,
+        "Python's tests on the other program: the base on the full one, and the queue on the minimal one",
+        f"({ON_FULL} {PYTEST} --part base); ({ON_MINIMAL} {PYTEST} --part queue)",
+        needs=(*FULL, "minimal-build"),
     ),
+    Step("advisories", "known vulnerabilities of the crates in the lock file", ".ci/deny --advisories"),
     Step("all-libraries", "the programs of all libraries", "python/libraries/check", needs=FULL),
     Step("slurm", "jobs on a real Slurm", f"{AS_ROOT} deploy/check/slurm target/debug/node", needs=FULL, load=ALONE),
     *(
@@ -396,5 +399,3 @@ RELEASE = [
         load=ALONE,
     ),
 ]
-
-STEPS = BASE + REGULAR + OPTIONAL + RELEASE

@@ -5,33 +5,21 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-import time
 from pathlib import Path
 
 import pytest
 
 import pool
-import runner
 import times
-from changes import Records
-from outcomes import Outcome, print_summary
+from outcomes import Outcome, print_summary, shows_failure
 from steps import ALONE, Step
 
 ROOT = Path(__file__).resolve().parent.parent
 SKIP = ".ci/skip sshd 'no server'; exit 77"
 
 
-@pytest.fixture(autouse=True)
-def _logs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setattr(pool, "LOGS", tmp_path)
-    monkeypatch.setattr(times, "LOGS", tmp_path)
-    for name in ("COMMITTED", "LATEST", "PARTS"):
-        monkeypatch.setattr(times, name, tmp_path / name)
-    monkeypatch.delenv("CI", raising=False)
-
-
 def run(*steps: Step) -> list[Outcome]:
-    return pool.run_steps(steps, {})
+    return pool.run_steps(steps, {}, lambda outcome: None)
 
 
 def test_a_skip_is_listed_and_fails_only_ci(
@@ -67,31 +55,11 @@ def test_a_failure_stops_only_the_steps_that_need_it() -> None:
     assert {outcome.step.name: outcome.has_failed for outcome in outcomes} == {"a": True, "d": False, "e": False}
 
 
-def test_an_optional_step_starts_only_if_its_recorded_time_ends_before_minute_75(monkeypatch, capsys) -> None:
-    times.COMMITTED.write_text("step wall cpu\nregular 900 1\nshort 60 1\nlong 301 1\n")
-    monkeypatch.setenv("STARLING_CI_STARTED", str(time.time() - 70 * 60))
-    optional = [Step(name, "", "true", paths=("docs",)) for name in ("short", "long")]
-    assert runner.run([Step("regular", "", "true"), *optional], {}, Records(None), is_planned=True)
-    ran, left_out = capsys.readouterr().out.split("Left out (they could not end before minute 75, and stay due):")
-    assert "regular: passed" in ran
-    assert "short: passed" in ran
-    assert left_out.split()[:2] == ["long", "Tests:"]
-
-
-def test_an_optional_step_takes_no_time_that_the_regular_ones_may_need(monkeypatch, tmp_path: Path) -> None:
-    times.COMMITTED.write_text("step wall cpu\nregular 1 9000\noptional 60 1\n")
-    monkeypatch.setenv("STARLING_CI_STARTED", str(time.time()))
-    regular = Step("regular", "", f"sleep 1; touch {tmp_path}/first")
-    optional = Step("optional", "", f"mv {tmp_path}/first {tmp_path}/second", paths=("docs",))
-    assert runner.run([regular, optional], {}, Records(None), is_planned=True)
-    assert (tmp_path / "second").exists()
-
-
-@pytest.mark.parametrize(("hang_seconds", "verdicts"), [(600, []), (0, ["FAILED"])])
-def test_an_optional_step_that_overruns_is_stopped_and_fails_if_it_hangs(hang_seconds, verdicts) -> None:
-    step = Step("endless", "", "sleep 600")
-    deadline = pool.Deadline(start=time.monotonic() + 600, end=0, hang_seconds=hang_seconds)
-    assert [outcome.verdict for outcome in pool.run_steps([step], {step: deadline})] == verdicts
+@pytest.mark.parametrize("line", ["..F.", "..sE....   [ 40%]", "   FAIL [ 0.1s] node a", " TIMEOUT [ 90.0s] node a"])
+def test_a_failed_test_shows_in_an_unfinished_log(line: str) -> None:
+    passing = "....s.x.   [ 20%]\n   PASS [  1.500s] node::cli FAIL\n   SLOW [> 30.0s] node b\nFinished\n"
+    assert not shows_failure(passing)
+    assert shows_failure(passing + line)
 
 
 def test_times_add_up_by_package_and_file() -> None:

@@ -3,9 +3,18 @@
 import re
 import subprocess
 
+import pytest
+
+import changes
 import times
+from inputs import is_input, is_own, matches
+from planning import WITHOUT_RUST
 from pool import ROOT
-from steps import BASE, OPTIONAL, REGULAR, STEPS
+from steps import GATE, OPTIONAL, RELEASE
+from units import list_steps, list_units
+
+BUSY_CORES = 1.9
+"""How many of 2 cores a run keeps busy, on average."""
 
 
 def git(*arguments):
@@ -14,24 +23,59 @@ def git(*arguments):
 
 def test_each_step_of_ci_has_a_recorded_time():
     recorded = times.read(times.COMMITTED)
-    assert [step.name for step in BASE + REGULAR + OPTIONAL if step.name not in recorded] == [], "use ./test --record"
+    missing = [step.name for step in list_steps() if step not in RELEASE and step.name not in recorded]
+    assert missing == [], "use ./test --record"
+
+
+def test_each_unit_fits_between_the_gate_and_the_earliest_deadline():
+    """Otherwise it could stay due for ever. This compares committed records, and reads no clock."""
+    recorded = times.read(times.COMMITTED)
+    # Without a change of Rust, the builds have nothing to do.
+    gate_seconds = sum(recorded[step.name].cpu for step in GATE if not step.name.endswith("-build")) / BUSY_CORES
+    seconds_left = 60 * WITHOUT_RUST.minute - gate_seconds
+    assert [unit.name for unit in list_units() if recorded[unit.name].wall > seconds_left] == [], "divide these"
 
 
 def test_steps_need_only_earlier_ones():
     earlier = set()
-    for step in STEPS:
+    for step in list_steps():
         assert step.name not in earlier
         assert earlier >= set(step.needs), step.name
         earlier.add(step.name)
 
 
-def test_optional_steps_have_paths_that_exist():
-    assert [step for step in STEPS if step.paths] == OPTIONAL
-    assert [path for step in OPTIONAL for path in step.paths if not git("ls-files", path)] == []
+def test_units_have_inputs_that_exist(monkeypatch):
+    monkeypatch.chdir(ROOT)
+    files = list(changes.read_tree())
+    assert [step for step in list_steps() if step.is_unit] == list_units()
+    assert set(OPTIONAL) < set(list_units())
+    paths = {path for unit in list_units() for path in unit.paths}
+    assert [path for path in paths if not any(matches(file, path) for file in files)] == []
+
+
+def test_each_file_of_python_tests_is_the_own_file_of_a_unit():
+    for file in git("ls-files", "python/tests/**test_*.py").split():
+        assert any(unit.folder and is_input(unit, file) and is_own(unit, file) for unit in list_units()), file
+
+
+@pytest.mark.parametrize(
+    ("file", "due", "not_due"),
+    [
+        ("crates/core/src/wire.rs", "upgrade rust-sim rust-integration-tests python-client blocks", "rust-kernels"),
+        ("python/starling/client.py", "python-client python-sql-1 blocks", "rust-node rust-doc-examples image"),
+        ("docs/python.md", "rust-pages", "python-client rust-node"),
+        ("docs/getting-started-python.md", "python-package rust-pages", "python-client"),
+        ("deploy/docker/README.md", "", "image deploy-lints"),
+    ],
+)
+def test_a_file_is_an_input_of_the_units_that_it_can_break(file, due, not_due):
+    units = {unit.name: unit for unit in list_units()}
+    assert [name for name in due.split() if not is_input(units[name], file)] == []
+    assert [name for name in not_due.split() if is_input(units[name], file)] == []
 
 
 def test_the_test_files_that_steps_name_exist():
-    commands = [step.command for step in STEPS] + [(ROOT / "python/versions/check").read_text()]
+    commands = [step.command for step in list_steps()] + [(ROOT / "python/versions/check").read_text()]
     patterns = re.findall(r"tests/[\w/]*test_[\w{},]+\.py", " ".join(commands))
     listing = subprocess.run(["bash", "-c", f"ls {' '.join(patterns)}"], cwd=ROOT / "python", capture_output=True)
     assert patterns
@@ -41,6 +85,10 @@ def test_the_test_files_that_steps_name_exist():
 def test_nothing_advises_a_second_debug_build_of_datafusion():
     command = r"cargo (build|run|test|nextest run) -p (node|bench|starling-frame|starling-integration-tests)\b"
     assert git("grep", "-nE", command) == "", "advise ./build or ./test"
+
+
+def test_only_ci_run_knows_the_folder_beside_the_repository():
+    assert git("grep", "-l", r"\.\./shared\b").split() == [".ci/run"]
 
 
 def test_what_runs_only_in_the_base_does_not_depend_on_features():

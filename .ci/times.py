@@ -9,11 +9,15 @@ from pathlib import Path
 
 from outcomes import Timing
 from pool import LOGS
-from steps import ALONE, STEPS, Step
+from records import Records
+from steps import ALONE, Step
+from units import list_steps
 
 COMMITTED = Path(__file__).with_name("times.tsv")
 LATEST = LOGS / "times.tsv"
 PARTS = LOGS / "test-times.tsv"
+UNKNOWN_SECONDS = 300
+"""The wall time that is assumed for a step without a record."""
 
 NEXTEST_TIME = re.compile(r"^ +PASS \[ *(?P<seconds>[\d.]+)s\] (?:\(.*?\) )?(?P<part>[\w-]+)", re.MULTILINE)
 PYTEST_TIME = re.compile(r"^file time: (?P<seconds>[\d.]+) s (?P<part>.+)", re.MULTILINE)
@@ -27,8 +31,15 @@ def read(path: Path) -> dict[str, Timing]:
 def update(path: Path, timings: Mapping[str, Timing]) -> None:
     """Replaces the times of these steps, and drops those of steps that no longer exist."""
     merged = {**read(path), **timings}
-    rows = [(step.name, *(f"{seconds:.0f}" for seconds in merged[step.name])) for step in STEPS if step.name in merged]
+    names = [step.name for step in list_steps() if step.name in merged]
+    rows = [(name, *(f"{seconds:.0f}" for seconds in merged[name])) for name in names]
     path.write_text("".join("\t".join(row) + "\n" for row in [("step", *Timing._fields), *rows]))
+
+
+def expected_seconds(step: Step, records: Records) -> float:
+    """The longer of its committed wall time and the cached one, since a step that runs by itself is faster."""
+    committed = read(COMMITTED).get(step.name)
+    return max(committed.wall if committed else UNKNOWN_SECONDS, records.read_unit(step.name).wall_seconds)
 
 
 def sum_by_part(log: str) -> dict[str, float]:
