@@ -30,7 +30,7 @@ from starling._graph.graph import Item, TaskGraph
 from starling._graph.graph import layer_of as _name_of
 from starling._graph.options import with_annotations
 from starling._graph.pickling import Runners
-from starling._graph.pipeline import submit_graph
+from starling._graph.pipeline import Pass, submit_graph
 from starling._graph.planning_notice import PlanningNotice
 from starling._graph.target import Target
 from starling._protocol import call_format, serialization
@@ -48,7 +48,12 @@ else:
 
 _TRAVERSED: Final = (list, set, tuple, dict, Iterator)
 _PASSES: Final = SHUFFLE_PASSES._replace(
-    after_splitting=(*SHUFFLE_PASSES.after_splitting, rewrite_blocks, join_halos, join_unknown)
+    after_splitting=(
+        *SHUFFLE_PASSES.after_splitting,
+        Pass(rewrite_blocks, is_optional=True),
+        Pass(join_halos, is_optional=True),
+        Pass(join_unknown, is_optional=True),
+    )
 )
 
 

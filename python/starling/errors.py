@@ -90,6 +90,11 @@ class NativeWarning(RuntimeWarning):
     not support an expression of the installed Dask, or failed. The result is the same."""
 
 
+class OptimizationWarning(RuntimeWarning):
+    """An optimization has raised an error, so the computation continues without it. The result is the same. The message
+    names both."""
+
+
 if not TYPE_CHECKING:
     # `pack` and `unpack` are public names of this module, but the module that defines them imports this one.
     def __getattr__(name):

@@ -7,6 +7,8 @@ import contextvars
 from collections.abc import Iterator
 from typing import Final
 
+from starling._fallbacks import Failure
+
 _undecided: Final[contextvars.ContextVar[set[str] | None]] = contextvars.ContextVar("undecided", default=None)
 
 
@@ -16,6 +18,11 @@ class Declined(Exception):
 
 class RuleFailed(Declined):
     """A rule has failed its check, or has raised an unexpected error."""
+
+    def __init__(self, reason: str, failure: Failure | None = None) -> None:
+        super().__init__(reason)
+        self.failure = failure
+        """Set for an unexpected error. A check warns by itself."""
 
 
 class StoreFailed(Exception):

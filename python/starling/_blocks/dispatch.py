@@ -24,6 +24,7 @@ from starling._blocks.rules.partials import COMPOSED, reduces_concatenation
 from starling._blocks.rules.storage import Encoded, split_decoders
 from starling._dask_compat.block_functions import is_toolz
 from starling._dask_compat.known_functions import Access, KnownFunction, Role, Rule, record_of, unwrap
+from starling._fallbacks import Failure
 from starling._protocol import main_thread
 from starling.errors import FutureCancelledError, NativeError
 
@@ -35,8 +36,6 @@ _DEFERRING_FACTOR: Final = 4
 NumPy needs to compute a smaller one."""
 _PLAIN_FUNCTIONS: Final = (types.FunctionType, types.BuiltinFunctionType, np.ufunc, type(np.sum))
 _logger: Final = logging.getLogger("starling.blocks")
-_logged_failures: Final[set[str]] = set()
-"""The functions of which this process has warned."""
 _kind_of: Final = functools.lru_cache(1024)(CallKind)
 
 
@@ -58,6 +57,7 @@ class Dispatcher:
         record = record_of(function)
         if record is None and reduces_concatenation(function):
             record = COMPOSED
+        unexpected = None
         try:
             result = self._offer(record, function, args, kwargs)
         except StoreFailed as failure:
@@ -65,6 +65,8 @@ class Dispatcher:
         except Declined as declined:
             outcome: Outcome = "failed" if isinstance(declined, RuleFailed) else "declined"
             reason = str(declined)
+            if isinstance(declined, RuleFailed):
+                unexpected = declined.failure
         else:
             self._count(record, function, "native", "")
             return result
@@ -82,6 +84,8 @@ class Dispatcher:
             result = self._call_original(function, args, kwargs)
         # If the original has raised an error too, the fault was not the rule's.
         self._count(record, function, outcome, reason)
+        if unexpected is not None and not is_dry_run():
+            unexpected.report()
         return result
 
     def call_unknown(self, function: Original, args: Sequence[object], kwargs: Mapping[str, object]) -> object:
@@ -97,18 +101,20 @@ class Dispatcher:
         if record is None or record.rule is None:
             raise Declined(NO_RULE)
         rule = record.rule
-        require(rule.is_for_any_size or self._is_large(rule, args), "the block is small, or not a plain NumPy array")
-        require(record.role is Role.COLLECTS or can_report_errors(), "numpy.errstate asks for more than warnings")
-        # Each task has its own composition, and all share the check.
-        checks.require_checked(record, function.first.func if record is COMPOSED else function)
         try:
+            is_worthwhile = rule.is_for_any_size or self._is_large(rule, args)
+            require(is_worthwhile, "the block is small, or not a plain NumPy array")
+            require(record.role is Role.COLLECTS or can_report_errors(), "numpy.errstate asks for more than warnings")
+            # Each task has its own composition, and all share the check.
+            checks.require_checked(record, function.first.func if record is COMPOSED else function)
             result = self._apply(rule, function, args, kwargs)
         except (Declined, FutureCancelledError, MemoryError, NativeError, Warning, StoreFailed):
             raise
         except Exception as error:
             checks.require_signature(rule, args, kwargs)
             _logger.debug("the rule of %s has failed", record.name, exc_info=True)
-            raise RuleFailed(f"{type(error).__name__}: {error}") from None
+            failure = Failure.of(f"the native form of {record.name}", error)
+            raise RuleFailed(f"{type(error).__name__}: {error}", failure) from None
         if self._compares and record.access is not Access.WRITES:
             result = force(result)
             original = _with_computed_arguments(function, args, kwargs)
@@ -138,10 +144,7 @@ class Dispatcher:
             return
         label = label_of(function)
         self.counts[_kind_of(label, outcome, reason)] += 1
-        if outcome == "failed" and label not in _logged_failures:
-            _logged_failures.add(label)
-            _logger.warning("the native form of %s has failed, so the original ran: %r", label, reason)
-        elif outcome == "declined" and record is not None and record.rule is not None:
+        if outcome == "declined" and record is not None and record.rule is not None:
             _logger.debug("the rule of %s declines: %s", record.name, reason)
 
     def _is_large(self, rule: Rule, args: Sequence[object]) -> bool:

@@ -8,6 +8,8 @@ from typing import Any, NamedTuple
 
 from dask.highlevelgraph import HighLevelGraph
 
+from starling import _fallbacks
+
 
 class ArrayLayer(NamedTuple):
     """An array whose blocks are NumPy's. An unknown length is NaN."""
@@ -46,10 +48,16 @@ def find_arrays_of(collections: Iterable[Any]) -> dict[Hashable, ArrayLayer]:
 
 def find_arrays(graph: Any) -> dict[Hashable, ArrayLayer]:
     """Those of a graph or an expression, by their names."""
+    with _fallbacks.optional("the shapes of arrays"):
+        return _find_arrays(graph)
+    return {}
+
+
+def _find_arrays(graph: Any) -> dict[Hashable, ArrayLayer]:
     arrays: dict[Hashable, ArrayLayer] = {}
     if not isinstance(graph, HighLevelGraph):
         for operand in graph.operands if "HLG" in type(graph).__name__ else ():
-            arrays |= find_arrays(operand)
+            arrays |= _find_arrays(operand)
         return arrays
     described = {name: layer.collection_annotations for name, layer in graph.layers.items()}
     for name, facts in described.items():

@@ -10,7 +10,7 @@ from starling._dask_compat import import_hooks
 
 
 def install() -> None:
-    import_hooks.after_import("dask.bag.core", _replace_map)
+    import_hooks.optimize_after_import("dask.bag.core", _replace_map)
 
 
 def _replace_map(module: Any) -> None:

@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 from dask._task_spec import GraphNode, Task, convert_legacy_graph
 from dask.highlevelgraph import HighLevelGraph
 
+from starling import _fallbacks
 from starling._dask_compat.flat_tasks import flatten_task
 
 Graph = Mapping[Any, GraphNode]
@@ -33,8 +34,14 @@ class Lowered(NamedTuple):
 
 def largest_block_bytes(graph: Any) -> int:
     """Of the arrays in a graph or an expression whose blocks are NumPy's, and have a known size. Otherwise 0."""
+    with _fallbacks.optional("the sizes of blocks"):
+        return _largest_block_bytes(graph)
+    return 0
+
+
+def _largest_block_bytes(graph: Any) -> int:
     if not isinstance(graph, HighLevelGraph):
-        return max(map(largest_block_bytes, graph.operands), default=0) if "HLG" in type(graph).__name__ else 0
+        return max(map(_largest_block_bytes, graph.operands), default=0) if "HLG" in type(graph).__name__ else 0
     arrays = (layer.collection_annotations or {} for layer in graph.layers.values())
     sizes = (
         math.prod(it["chunksize"]) * it["dtype"].itemsize for it in arrays if it.get("chunk_type") == "numpy.ndarray"

@@ -12,6 +12,7 @@ from dask.base import collections_to_expr
 from dask.core import flatten
 from dask.highlevelgraph import HighLevelGraph
 
+from starling import _fallbacks
 from starling._dask_compat.lazy_lowering import lower_lazily
 from starling._dask_compat.lowered import Lowered, largest_block_bytes, map_keys
 
@@ -68,11 +69,26 @@ def roots_of(finalize: Any) -> list[Any]:
 def _materialize(expression: Any, keys: Any) -> Lowered:
     # Each operand of this class has its own optimizer.
     operands = expression.operands if type(expression).__name__ == "_HLGExprSequence" else ()
-    graphs = list(map(lower_lazily, operands))
+    try:
+        graphs = list(map(lower_lazily, operands))
+    except _fallbacks.DELIBERATE:
+        raise
+    except Exception as error:
+        failure = _fallbacks.Failure.of("lazy lowering", error)
+    else:
+        return _expand_others(expression, keys, graphs)
+    # If Dask cannot expand the graph either, there is only its error.
+    lowered = _expand(expression, keys)
+    failure.report()
+    return lowered
+
+
+def _expand_others(expression: Any, keys: Any, graphs: list[dict[Any, GraphNode] | None]) -> Lowered:
+    """`graphs` has the tasks of those operands that have been lowered lazily."""
     large = [graph for graph in graphs if graph is not None]
     if not large:
         return _expand(expression, keys)
-    if others := [operand for operand, graph in zip(operands, graphs, strict=True) if graph is None]:
+    if others := [operand for operand, graph in zip(expression.operands, graphs, strict=True) if graph is None]:
         lowered = _expand(type(expression)(*others), keys)
         large.append(dict(lowered.graph))
     for graph in large[1:]:

@@ -6,6 +6,7 @@ although the columns of its inputs mostly stay the same.
 
 from __future__ import annotations
 
+import contextlib
 import operator
 from collections import defaultdict
 from collections.abc import Callable
@@ -15,6 +16,7 @@ import numpy as np
 import pandas as pd
 from dask.typing import no_default
 
+from starling import _fallbacks
 from starling._dask_compat.expressions import PACKAGE, FrameExpr, GroupByBase
 
 _GROUPINGS: Final = ("Sum", "Mean", "Min", "Max", "Count", "Size", "NUnique", "Var", "Std", "First", "Last")
@@ -64,7 +66,8 @@ class MetaCache:
             if type(expr).__name__ == _AGG and isinstance(expr.arg, dict) and expr.frame.ndim == 2:
                 # The optimizer removes the other columns, in several passes.
                 used, meta = {*expr.arg, *expr.by}, expr.frame._meta
-                keys[0] = _schema_of(meta.take([i for i, it in enumerate(meta.columns.tolist()) if it in used], axis=1))
+                positions = [i for i, it in enumerate(meta.columns.tolist()) if it in used]
+                keys[0] = _find_schema(meta.take(positions, axis=1))
         except _NoKey:
             return None
         return type(expr), *keys
@@ -74,7 +77,7 @@ class MetaCache:
             return _key_of_value(operand)
         meta = operand._meta
         if id(meta) not in self._schemas:
-            self._schemas[id(meta)] = meta, _schema_of(meta)
+            self._schemas[id(meta)] = meta, _find_schema(meta)
         return self._schemas[id(meta)][1]
 
 
@@ -101,6 +104,12 @@ def _key_of_value(value: Any) -> object:
         return kind, *map(_key_of_value, value.items() if isinstance(value, dict) else value)
     if value is no_default:
         return kind
+    raise _NoKey
+
+
+def _find_schema(meta: Any) -> object:
+    with _fallbacks.optional("the cache of metas"), contextlib.suppress(_NoKey):
+        return _schema_of(meta)
     raise _NoKey
 
 

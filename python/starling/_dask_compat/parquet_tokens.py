@@ -20,6 +20,7 @@ import pandas as pd
 from dask.base import normalize_token, tokenize
 from fsspec.implementations.local import LocalFileSystem
 
+from starling import _fallbacks
 from starling._dask_compat.frames import ArrowDatasetEngine
 
 CACHEABLE_AGE_NS: Final = 3 * 10**9
@@ -64,9 +65,12 @@ def tokenize_parquet_read(tokenize_all: Callable[[Any], Any], read: Any) -> Any:
 def _inspect(read: Any) -> _DatasetInfo:
     """Reuses the description of an earlier read with the same arguments, if no file has changed."""
     versions = _file_versions(read.path) if read.engine is ArrowDatasetEngine else {}
-    # The dtypes show pandas' options for strings, one of which warns when it is read.
-    settings = dask.config.get("dataframe", None), repr(pd.Index([""]).dtype), pd.StringDtype().storage
-    known = _descriptions(tokenize(read.operands, settings), frozenset(versions.items())) if versions else []
+    known: list[_DatasetInfo] = []
+    with _fallbacks.optional("the cache of Parquet datasets"):
+        # The dtypes show pandas' options for strings, one of which warns when it is read.
+        settings = dask.config.get("dataframe", None), repr(pd.Index([""]).dtype), pd.StringDtype().storage
+        if versions:
+            known = _descriptions(tokenize(read.operands, settings), frozenset(versions.items()))
     info = known[0].with_own_meta() if known else _DatasetInfo(read._dataset_info)
     if versions and not known and type(info["fs"]) is LocalFileSystem and versions.keys() >= set(info["ds"].files):
         known.append(info.with_own_meta())

@@ -14,6 +14,7 @@ import types
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
+from starling import _fallbacks
 from starling._dask_compat import remote_netcdf
 from starling._dask_compat.private_members import read_only_file_of
 from starling._dask_compat.sources import XARRAY_ADAPTERS, Repeat, class_name, repeat_for, with_inner_sources
@@ -46,6 +47,19 @@ class RemoteFunction(NamedTuple):
     """Takes the function's arguments. `None` if the call must keep its slot."""
     writes_file: bool = False
     """True if an interruption would leave a truncated file."""
+
+    def access_of(self, /, *args: object, **kwargs: object) -> RemoteAccess | None:
+        """Like `describe`, but a call that cannot be described keeps its slot."""
+        try:
+            return self.describe(*args, **kwargs)
+        except (AttributeError, LookupError, NotImplementedError, TypeError, ValueError):
+            # This release has other members, or the call itself is about to fail.
+            pass
+        except _fallbacks.DELIBERATE:
+            raise
+        except Exception as error:
+            _fallbacks.Failure.of(f"the classification of calls of {self.path}", error).report()
+        return None
 
     def find(self, module: types.ModuleType) -> types.FunctionType | None:
         member: object = module

@@ -12,6 +12,7 @@ import pickle
 from collections.abc import Iterator
 from typing import Any, Final
 
+from starling import _fallbacks
 from starling._dask_compat.private_members import read_only_file_of
 
 
@@ -72,7 +73,12 @@ def repeat_for(source: Any) -> Repeat:
         return _classify(source)
     except AttributeError:
         # This release of its library has other members.
-        return Repeat.NOTHING
+        pass
+    except _fallbacks.DELIBERATE:
+        raise
+    except Exception as error:
+        _fallbacks.Failure.of(f"the classification of {class_name(source)}", error).report()
+    return Repeat.NOTHING
 
 
 def with_inner_sources(source: Any) -> Iterator[object]:
@@ -111,7 +117,8 @@ def _classify(source: Any) -> Repeat:
         return _STORES[name]
     if name == "zarr.FsspecStore":
         return Repeat.NOTHING if _classify(source.fs) is Repeat.NOTHING else Repeat.REQUEST
-    if name == "zarr.Array":
+    # The class of zarr-python 2 has the same name, but other members, and no hook sees the requests of its stores.
+    if name == "zarr.Array" and type(source).__module__ != "zarr.core":
         codecs = [codec for codec in (*source.filters, source.serializer, *source.compressors) if codec is not None]
         are_known = all(class_name(codec).startswith(("zarr.", "numcodecs.")) for codec in codecs)
         return _classify(source.store) if are_known else Repeat.NOTHING

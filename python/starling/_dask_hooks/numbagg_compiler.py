@@ -10,7 +10,7 @@ from starling._dask_compat import import_hooks
 
 
 def install() -> None:
-    import_hooks.after_import("numbagg.decorators", _replace_numba)
+    import_hooks.optimize_after_import("numbagg.decorators", _replace_numba)
 
 
 def _replace_numba(decorators: types.ModuleType) -> None:

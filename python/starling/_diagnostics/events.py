@@ -284,7 +284,7 @@ def _warn(event: Event) -> None:
     if StandIn.is_used and isinstance(event[1], dict) and "message" not in event[1]:
         raise TypeError("this event is not a warning: give a string, or a dict with a `message`")
     call = event[1] if isinstance(event[1], dict) and "message" in event[1] else {"message": event[1]}
-    if call.get("once") == "read_only":
+    if isinstance(call.get("once"), str):
         if call["once"] in _warned_once:
             return
         _warned_once.add(call["once"])

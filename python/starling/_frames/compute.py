@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import dask
 
+from starling import _fallbacks
 from starling._core import event_loop, task_context
 from starling._dask_compat.expressions import (
     ExprSequence,
@@ -209,7 +210,8 @@ def _report(client: Client, outcome: Done | UseTasks, settings: Settings) -> Non
     outcomes["failed" if error else "declined" if reason else "native"] += 1
     # Without tables, the computation was too small or too simple to be translated.
     if error or plan.translator.tables:
-        summaries.publish_computation(client._session, *summarize(plan, detail))
+        with _fallbacks.optional("the dashboard's summary of a computation"):
+            summaries.publish_computation(client._session, *summarize(plan, detail))
     if error:
         return _report_failure(plan, error, settings)
     if settings.mode is Mode.REQUIRE and reason in (TasksReason.DECLINED, TasksReason.OPTIONS):

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from starling import _fallbacks
 from starling._core import journal_hooks, open_clients, task_context
 from starling._core.context_values import setting
 from starling._dask_compat import import_hooks, lowering_passes, patching, releases
@@ -253,6 +254,7 @@ def _mark_planned(roots: Iterable[Any] = ()) -> contextlib.AbstractContextManage
     from starling._frames.expressions import walk
 
     metas = MetaCache()
-    for expr in walk(roots):
-        metas.remember(expr)
+    with _fallbacks.optional("the cache of metas"):
+        for expr in walk(roots):
+            metas.remember(expr)
     return setting(_metas, metas)

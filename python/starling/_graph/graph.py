@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import dataclasses
 from collections.abc import Collection, Hashable, Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
@@ -134,6 +135,19 @@ class TaskGraph:
     def has_retries(self) -> bool:
         return bool(self.options.get("retries") or self.annotations.get("retries"))
 
+    def save(self) -> TaskGraph:
+        """A copy that the passes leave unchanged, for :meth:`restore`."""
+        saved = copy.copy(self)
+        for name in _PASS_RESULTS:
+            setattr(saved, name, copy.copy(getattr(self, name)))
+        return saved
+
+    def restore(self, saved: TaskGraph) -> None:
+        """Undoes all passes since :meth:`save`. The graph stays the same object, since a journal refers to it."""
+        self.nodes = saved.nodes
+        for name in _PASS_RESULTS:
+            setattr(self, name, copy.copy(getattr(saved, name)))
+
     def kept_keys(self) -> set[Key]:
         """The tasks whose results are needed by themselves, and so must stay the outputs of tasks."""
         return {*self.outputs, *self.splits, *self.retained, *self.whole_outputs}
@@ -147,6 +161,11 @@ class TaskGraph:
         while isinstance(node := self.nodes.get(key), Alias) and node.target != key:
             key = node.target
         return key
+
+
+_FIELDS: Final = [field.name for field in dataclasses.fields(TaskGraph)]
+_PASS_RESULTS: Final = _FIELDS[_FIELDS.index("existing") :]
+"""The fields that passes fill in. They may change these collections, but not the items."""
 
 
 def layer_of(key: Key) -> Any:

@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 from starling._core.task import Task
 from starling._dask_compat.exchange import bundle_of
 from starling._dask_compat.graphs import INLINE_BYTES_MAX, Alias, DataNode, GraphNode
+from starling._fallbacks import DELIBERATE, Failure
 from starling._graph.graph import Item, Key, TaskGraph
 from starling._graph.options import OptionEncoder
 from starling._graph.splitting import selection_of
@@ -75,6 +76,7 @@ class _Pickler:
         # are resolved when they are used.
         self._values: dict[Key, Any] = dict(graph.existing)
         self._templates = TemplateEncoder(graph)
+        self._template_failure: Failure | None = None
         # For each key, the number of its dependents that are still to be submitted.
         self._uses: Counter[Key] = Counter()
         # The scattered values that are small enough to be one of several common inputs.
@@ -107,6 +109,9 @@ class _Pickler:
                 yield self._pickle_call(key, self._run, (node,), self._inputs_of(node.dependencies))
             if releases_early:
                 self._release_inputs(key)
+        # If a task cannot be pickled at all, that has been raised by now, and needs no warning.
+        if self._template_failure is not None:
+            self._template_failure.report()
         yield ReturnResults({key: values[graph.resolve(key)] for key in graph.wanted})
 
     def _keys_to_submit(self) -> list[Key]:
@@ -172,7 +177,17 @@ class _Pickler:
         inputs = self._inputs_of(graph.nodes[steps[0]].dependencies)
         if not all(isinstance(value, (Output, Task, _Inline)) for value in inputs.values()):
             return []
-        if self._needs_exact_inputs(inputs) or (call := self._templates.encode(steps)) is None:
+        if self._template_failure is not None or self._needs_exact_inputs(inputs):
+            return []
+        try:
+            call = self._templates.encode(steps)
+        except DELIBERATE:
+            raise
+        except Exception as error:
+            # Earlier tasks have been submitted, so planning cannot start again. The others get no templates.
+            self._template_failure = Failure.of("templates of tasks", error)
+            return []
+        if call is None:
             return []
         commands: list[Step] = []
         function: Any = call.function

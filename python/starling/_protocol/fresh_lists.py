@@ -16,6 +16,7 @@ import sys
 from collections.abc import Sequence
 from typing import Any, Final
 
+from starling import _fallbacks
 from starling._protocol import custom_serializers, full_collections, serialization
 from starling._protocol.reducers import LoadsAs
 from starling._protocol.wire import Buffer
@@ -47,7 +48,10 @@ class Intermediate:
     def pack(self) -> object:
         """What to pickle in its place. The task's inputs must have been dropped, since it may have their records."""
         self.items = self.items.copy()
-        if not has_fresh_items(self.items):
+        is_fresh = False
+        with _fallbacks.optional("the packing of lists"):
+            is_fresh = has_fresh_items(self.items)
+        if not is_fresh:
             return self.items
         try:
             # Unlike pickle, marshal keeps no table of the objects that have a single reference.

@@ -6,7 +6,7 @@ import sys
 from typing import Final
 
 from starling._graph.graph import TaskGraph
-from starling._graph.pipeline import FeaturePasses
+from starling._graph.pipeline import FeaturePasses, Pass
 from starling._graph.target import Target
 from starling._shuffle.exchanges import find_exchanges
 from starling._shuffle.inlining import inline_reads
@@ -23,4 +23,11 @@ def localize_rechunks(graph: TaskGraph, target: Target) -> None:
         read_sources_whole(graph, target)
 
 
-SHUFFLE_PASSES: Final = FeaturePasses((check_disk_shuffles, inline_reads, localize_rechunks), (find_exchanges,))
+SHUFFLE_PASSES: Final = FeaturePasses(
+    before_splitting=(
+        Pass(check_disk_shuffles),
+        Pass(inline_reads, is_optional=True),
+        Pass(localize_rechunks, is_optional=True),
+    ),
+    after_splitting=(Pass(find_exchanges),),
+)

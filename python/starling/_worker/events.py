@@ -15,9 +15,10 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from starling import _os
+from starling import _fallbacks, _os
 from starling._core import task_context, thread_context
 from starling._protocol import bundle_format, event_format
+from starling.errors import OptimizationWarning
 
 _TIMEOUT_MS: Final = 10_000
 """How long to block while the cluster is not accepting events."""
@@ -163,6 +164,19 @@ def notify_sender(bundle: bundle_format.Bundle, topic: str, text: str) -> None:
     """Makes the client that sent a bundle warn that this worker does what `text` says, once for each topic."""
     text = event_format.shorten(f"the worker {task_context.get_worker().name} {text}", _LINE_CHARACTERS_MAX)
     current().log_event(bundle_format.NOTICE_TOPIC, [bundle.sender, topic, text])
+
+
+def _warn_of_fallback(subject: str, message: str) -> bool:
+    """Each process may send the same subject, of which a client shows only the first."""
+    events = current()
+    if events.is_open:
+        categories = [(kind.__module__, kind.__name__) for kind in (OptimizationWarning, RuntimeWarning)]
+        events.log_line("WARNING", message)
+        events.log_event("warn", {"message": message, "categories": categories, "once": subject})
+    return events.is_open
+
+
+_fallbacks.send_to_clients = _warn_of_fallback
 
 
 def capture_worker_logs(enabled: bool) -> None:

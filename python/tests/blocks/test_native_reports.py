@@ -102,7 +102,10 @@ def break_the_rule_of_clip():
 
 
 @pytest.mark.slow
-def test_workers_count_native_declined_and_failed_calls_for_each_job():
+@pytest.mark.filterwarnings("ignore::starling.OptimizationWarning")
+def test_workers_count_native_declined_and_failed_calls_for_each_job(monkeypatch):
+    monkeypatch.delenv("STARLING_STRICT_OPTIMIZATIONS")
+
     def get(path):
         link, _, token = first.dashboard_link.partition("#token=")
         request = Request(urljoin(link, f"api/v1/{path}"), headers={"Authorization": f"Bearer {token}"})
@@ -130,7 +133,7 @@ def test_workers_count_native_declined_and_failed_calls_for_each_job():
         assert CallCount("pow", "declined", "the exponent is not a constant", 16) in rows
         assert [row for row in rows if row.outcome == "native"] == [CallCount("mul", "native", "", 16)]
         assert CallCount("sub", "native", "", 8) in starling.native_calls(second)
-        assert first.get_events() == {}
+        assert first.get_events().keys() == {"warn"}
 
 
 @pytest.mark.slow

@@ -80,7 +80,7 @@ def main() -> int:
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
     # Long tracebacks print arguments, and one known failure has an array whose memory map is already closed.
     command = [sys.executable, "-m", "pytest", "-q", "--tb=short", *selection, *options]
-    command += ["-p", "skips_plugin", "--skips-need=upstream-suite"]
+    command += ["-p", "strict_plugin", "-p", "skips_plugin", "--skips-need=upstream-suite"]
     return subprocess.run(command, env=environment).returncode
 
 

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from starling import _fallbacks
 from starling._blocks.chunks import xarray_sources
 from starling._blocks.chunks.fetching import task_fetcher
 from starling._blocks.chunks.netcdf.variables import WRAPPERS, NetcdfChunks
@@ -71,7 +72,7 @@ def _is_basic(index: object) -> bool:
 
 def split_decoders(args: Sequence[object]) -> tuple[Sequence[object], list[Decoder]]:
     """For a read that is left to its library: the arguments for the stored values, and what decodes those."""
-    with contextlib.suppress(Declined):
+    with _fallbacks.optional("native decoding of xarray's variables"), contextlib.suppress(Declined):
         require(len(args) == 2, "the read has options")
         source, index = args
         unwrapped = xarray_sources.unwrap(source)

@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from starling import _fallbacks
 from starling._blocks import positions
 from starling._blocks.engine.passes import can_report_errors
 from starling._blocks.positions import EVERYTHING, Part
@@ -27,6 +28,12 @@ _LISTED_SHARE_MAX: Final = 0.5
 
 def push_selections(program: Program, values: Sequence[object]) -> tuple[Program, Sequence[object]]:
     """A program with the same results, and its values."""
+    with _fallbacks.optional("the pass push_selections"):
+        return _push_selections(program, values)
+    return program, values
+
+
+def _push_selections(program: Program, values: Sequence[object]) -> tuple[Program, Sequence[object]]:
     count = _count_calls_through_last_selection(program, values)
     if not count or _raises_for_unselected_elements() or block_functions.why_unknown("dask"):
         return program, values

@@ -51,7 +51,12 @@ def find_change(name: str) -> str | None:
 @functools.cache
 def find_signature_change(operation: str) -> str | None:
     """Describes how the class's signature has changed. None if it has not, or the class is unknown."""
-    return signature_change(operation) if operation in SIGNATURES else None
+    try:
+        return signature_change(operation) if operation in SIGNATURES else None
+    except (MemoryError, RecursionError):
+        raise
+    except Exception as error:
+        return f"the self-check of {operation} raises {type(error).__name__}: {_first_line(error)}"
 
 
 def is_probing() -> bool:

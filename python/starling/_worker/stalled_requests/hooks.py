@@ -46,7 +46,7 @@ TARGETS: Final = (
 def install() -> None:
     """For a worker process."""
     for target in TARGETS:
-        import_hooks.after_import(target.module, functools.partial(_wrap, target))
+        import_hooks.optimize_after_import(target.module, functools.partial(_wrap, target))
 
 
 def _wrap(target: _Target, module: types.ModuleType) -> None:

@@ -17,7 +17,7 @@ _AsyncMethod: TypeAlias = Callable[..., Coroutine[Any, Any, object]]
 
 
 def install() -> None:
-    import_hooks.after_import("fsspec.spec", _share_file_systems)
+    import_hooks.optimize_after_import("fsspec.spec", _share_file_systems)
     wrappers: list[tuple[str, str, str, Callable[[_Method], _Method]]] = [
         ("aiohttp", "ClientResponse", "start", _reporting_status),
         ("s3fs.core", "S3FileSystem", "_prepare_config_kwargs", _with_larger_pool),
@@ -27,7 +27,7 @@ def install() -> None:
         ("icechunk.store", "IcechunkStore", "set", _limited_upload),
     ]
     for module, owner, name, wrap in wrappers:
-        import_hooks.after_import(module, functools.partial(_wrap_method, owner, name, wrap))
+        import_hooks.optimize_after_import(module, functools.partial(_wrap_method, owner, name, wrap))
 
 
 def _wrap_method(owner: str, name: str, wrap: Callable[[_Method], _Method], module: types.ModuleType) -> None:

@@ -16,7 +16,7 @@ from starling._worker.store_waits import clients, shared_stores
 @functools.cache
 def install() -> None:
     for target in remote_access.FUNCTIONS:
-        import_hooks.after_import(target.module, functools.partial(_wrap, target))
+        import_hooks.optimize_after_import(target.module, functools.partial(_wrap, target))
     clients.install()
     shared_stores.install()
 
@@ -41,11 +41,7 @@ def _write_file(target: RemoteFunction, original: Callable[..., object], /, *arg
 
 
 def _call(target: RemoteFunction, original: Callable[..., object], /, *args: object, **kwargs: object) -> object:
-    try:
-        access = target.describe(*args, **kwargs)
-    except (AttributeError, LookupError, NotImplementedError, TypeError, ValueError):
-        # This release has other members, or the call itself is about to fail.
-        access = None
+    access = target.access_of(*args, **kwargs)
     if access is None:
         return main_thread.on_main(original)(*args, **kwargs)
     from starling._worker.store_waits.calls import call_without_slot

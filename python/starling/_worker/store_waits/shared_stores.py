@@ -29,8 +29,8 @@ _stores: Final[dict[Hashable, object]] = {}
 
 
 def install() -> None:
-    import_hooks.after_import("obstore.store", _share_obstores)
-    import_hooks.after_import("icechunk.store", _share_icechunk_stores)
+    import_hooks.optimize_after_import("obstore.store", _share_obstores)
+    import_hooks.optimize_after_import("icechunk.store", _share_icechunk_stores)
 
 
 def _share_obstores(module: types.ModuleType) -> None:
