@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
-from starling._blocks.decline import StoreFailed
+from starling._blocks.decline import Declined, StoreFailed
 from starling._core import task_context
 from starling._dask_compat import remote_access, remote_netcdf
 from starling._dask_compat.remote_access import RemoteAccess
@@ -34,6 +34,7 @@ _AHEAD_BYTES_MAX: Final = 128 * 1024 * 1024
 """A task's requests in flight, and their unread responses, are at most so many and so large when decoded."""
 _POLL_SECONDS: Final = 0.1
 """The exception that cancels a task does not interrupt a wait."""
+NO_RANGES: Final = "the server ignores ranges"
 
 
 class ByteRange(NamedTuple):
@@ -117,6 +118,8 @@ class Fetcher:
                     remote_netcdf.load_head(manager)
             except OSError as error:
                 raise StoreFailed(error) from error
+            if remote_netcdf.ignores_ranges(remote_netcdf.file_of(manager)):
+                raise Declined(NO_RANGES)
 
     def put(self, store: object, key: str, data: Any) -> None:
         """Starts an upload, or with `None` a deletion. It counts as done only after :meth:`flush`."""
@@ -205,6 +208,8 @@ def _note_access(chunk: _Chunk, writes: bool) -> None:
 
 def _result_of(request: _Request) -> Any:
     error = request.future.exception()
+    if isinstance(error, remote_netcdf.RangesIgnored):
+        raise Declined(NO_RANGES)
     if isinstance(error, Exception):
         raise StoreFailed(error) from error
     return request.future.result()

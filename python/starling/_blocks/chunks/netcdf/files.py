@@ -13,10 +13,10 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
-from starling._blocks.chunks.fetching import task_fetcher
+from starling._blocks.chunks.fetching import NO_RANGES, task_fetcher
 from starling._blocks.chunks.stored_bytes import InFile, InMemory, RemoteObject, Stored
 from starling._blocks.decline import Declined, is_dry_run, require, require_values
-from starling._dask_compat import held_files, private_members
+from starling._dask_compat import held_files, private_members, remote_netcdf
 from starling._dask_compat.sources import Repeat, class_name, repeat_for
 
 _MANAGERS: Final = ("xarray.CachingFileManager", "xarray.PickleableFileManager")
@@ -102,6 +102,8 @@ def _require_repeatable(file: Any) -> None:
     require(repeat_for(file.fs) is not Repeat.NOTHING, "the file system is not known")
     # `blockcache::` gives the same class of file.
     require(file.cache.name != "mmap", "the file has a cache on disk")
+    require(not remote_netcdf.has_own_cache(file), "the program has chosen a cache for the file")
+    require(not remote_netcdf.ignores_ranges(file), NO_RANGES)
 
 
 def _remote_version(file: Any) -> Hashable:
