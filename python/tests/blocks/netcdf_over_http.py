@@ -2,6 +2,7 @@
 
 import functools
 import http.server
+import pickle
 import re
 import threading
 
@@ -10,6 +11,9 @@ import fsspec
 import numpy as np
 import pytest
 import xarray as xr
+from slow_store import SlowStore
+
+from starling._dask_compat import remote_netcdf
 
 VALUES = np.random.default_rng(0).random((6, 30_000))
 """Several pages, but less than fsspec's first read."""
@@ -120,3 +124,16 @@ def test_no_read_bypasses_a_cache_of_the_whole_file(server, check_read, has_rang
     server.has_ranges = has_ranges
     check_read(fsspec.filesystem("http").open(server.url, cache_type="all"))
     assert set(server.starts) == {0}
+
+
+def test_copies_of_a_file_share_pages_only_with_the_same_options(tmp_path):
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data/a.nc").write_bytes(b"bytes")
+    with SlowStore(tmp_path).serving() as store:
+
+        def version_with(**options):
+            file = fsspec.filesystem("http", headers=TOKEN).open(f"{store.url}/data/a.nc", **options)
+            return remote_netcdf._version_of(pickle.loads(pickle.dumps(file)))
+
+        assert version_with() == version_with()
+        assert version_with(params={"run": "1"}) != version_with(params={"run": "2"})
