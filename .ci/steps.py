@@ -266,6 +266,13 @@ OPTIONAL = [
         paths=(".ci/pins/oldest-versions.txt", *VERSION_PATHS),
     ),
     Step(
+        "aged-versions",
+        "everyday reads, reductions and writes with zarr-python 2 and libraries of early 2024",
+        "python/versions/check aged",
+        needs=FULL,
+        paths=(".ci/pins/aged-versions.txt", *VERSION_PATHS, "python/starling", "python/tests/blocks"),
+    ),
+    Step(
         "engine-versions",
         "the SQL engine with Python 3.10, Dask 2025.4 and pandas 2.2",
         "python/versions/check engine",

@@ -76,7 +76,7 @@ def test_a_file_is_an_input_of_the_units_that_it_can_break(file, due, not_due):
 
 def test_the_test_files_that_steps_name_exist():
     commands = [step.command for step in list_steps()] + [(ROOT / "python/versions/check").read_text()]
-    patterns = re.findall(r"tests/[\w/]*test_[\w{},]+\.py", " ".join(commands))
+    patterns = re.findall(r"(?<!-)tests/[\w/]*test_[\w{},]+\.py", " ".join(commands))
     listing = subprocess.run(["bash", "-c", f"ls {' '.join(patterns)}"], cwd=ROOT / "python", capture_output=True)
     assert patterns
     assert listing.stderr == b""
