@@ -17,7 +17,9 @@ def _logs(monkeypatch, tmp_path_factory):
     monkeypatch.setattr(times, "LOGS", logs)
     monkeypatch.setattr(times, "LATEST", logs / "times.tsv")
     monkeypatch.setattr(times, "PARTS", logs / "test-times.tsv")
-    for name in ("CI", "STARLING_CI_BASE", "STARLING_CI_STARTED", "STARLING_CACHE_GB"):
+    for name in ("CI", "STARLING_CI_BASE", "STARLING_CI_STARTED", "STARLING_CACHE_GB", "STARLING_REAL_POSTS"):
+        monkeypatch.delenv(name, raising=False)
+    for name in changes.git("rev-parse", "--local-env-vars").split():
         monkeypatch.delenv(name, raising=False)
 
 

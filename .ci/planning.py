@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import time
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -72,7 +73,8 @@ def find_due(units: Sequence[Step], tree: Tree, changed: Sequence[str], records:
     due = []
     for unit in units:
         record = records.read_unit(unit.name)
-        if tree and record.passed_digest == digest_inputs(unit, tree):
+        can_test_more = record.lacked_posts and os.environ.get("STARLING_REAL_POSTS")
+        if tree and record.passed_digest == digest_inputs(unit, tree) and not can_test_more:
             continue
         changed_inputs = select_inputs(unit, changed)
         due.append(

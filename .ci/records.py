@@ -16,6 +16,8 @@ class UnitRecord(NamedTuple):
     """The digest of the inputs of its last run, if that has passed."""
     wall_seconds: float = 0
     """The time of its last pass."""
+    lacked_posts: bool = False
+    """True if that pass has skipped the real posts. It then does not count for a run that has them."""
     due_since: float | None = None
     """The Unix time at which CI first found it due. None after a pass."""
     has_own_change: bool = False

@@ -71,6 +71,10 @@ def parse_options() -> argparse.Namespace:
     return options
 
 
+def is_ci_run() -> bool:
+    return "STARLING_CI_STARTED" in os.environ
+
+
 def find_cache() -> Path | None:
     entries = subprocess.run([CACHE, "path"], stdout=subprocess.PIPE, text=True).stdout.strip()
     return Path(entries).parent if entries else None
@@ -137,7 +141,8 @@ class UnitRecorder:
         is_unchanged = digest == digest_inputs(step, changes.read_tree())
         # Without the steps that it needs, it may have tested an old build.
         if outcome.is_complete and is_unchanged and self._passed_steps.issuperset(step.needs):
-            self._records.write_unit(step.name, UnitRecord(digest, outcome.timing.wall))
+            lacked_posts = any(skip.need == "real-posts" for skip in outcome.skips)
+            self._records.write_unit(step.name, UnitRecord(digest, outcome.timing.wall, lacked_posts))
 
 
 def run(
@@ -196,7 +201,11 @@ def run_selection(options: argparse.Namespace, records: Records) -> bool:
     if command := options.rust_command:
         return run([Step("rust", f"{command}, with its output in {LOGS}/rust.log", command)], {}, records)
     if options.only:
-        return run(times.longest_first([step for step in list_steps() if step.name in options.only]), {}, records)
+        selected = [step for step in list_steps() if step.name in options.only]
+        if is_ci_run():
+            # Its checkout begins without programs and environments.
+            selected = planning.add_needs(selected, list_steps())
+        return run(times.longest_first(selected), {}, records)
     if not shutil.which("cargo-nextest") or not shutil.which("c++"):
         sys.exit("error: these steps need a C++ compiler, and `cargo install --locked cargo-nextest`")
     if options.release:
@@ -209,7 +218,7 @@ def run_selection(options: argparse.Namespace, records: Records) -> bool:
     head = changes.clean_head()
     has_passed = run_ci(plan, records, has_base=not options.rest)
     # Only `.ci/run` lints the Rust that it builds.
-    is_whole = options.ci and "STARLING_CI_STARTED" in os.environ and not changes.chosen_base()
+    is_whole = options.ci and is_ci_run() and not changes.chosen_base()
     if has_passed and is_whole and head and head == changes.clean_head():
         records.write_base(head)
     return has_passed

@@ -1,5 +1,6 @@
 """Tests the checkout in which CI builds."""
 
+import contextlib
 import os
 import subprocess
 from pathlib import Path
@@ -56,6 +57,29 @@ def test_it_knows_origin_main_also_from_a_shallow_clone(commit, folder, monkeypa
     commit()
     assert update(folder).returncode == 0
     assert changes.git("-C", folder, "merge-base", "HEAD", "origin/main") == landed
+
+
+def test_a_whole_clone_replaces_a_shallow_history(commit, folder):
+    changes.git("clone", "--depth=1", Path.cwd().as_uri(), "../shallow")
+    with contextlib.chdir("../shallow"):
+        assert update(folder).returncode == 0
+    assert update(folder).returncode == 0
+    assert changes.git("-C", folder, "log", "--format=%H") == changes.git("log", "--format=%H")
+
+
+@pytest.mark.parametrize("damaged", ["HEAD", "index.lock"])
+def test_a_damaged_checkout_is_repaired_and_no_other_repository_is_touched(commit, folder, damaged):
+    folder = Path("target/cache/checkout").absolute()
+    assert update(folder).returncode == 0
+    (folder / ".git" / damaged).write_text("")
+    head = commit("new")
+    Path("new").write_text("edited")
+
+    assert update(folder, GIT_DIR=str(Path(".git").absolute())).returncode == 0
+
+    assert (folder / "new").read_text() == "edited"
+    assert changes.git("-C", folder, "rev-parse", "--show-toplevel", "HEAD").split() == [str(folder), head]
+    assert changes.git("status", "--porcelain", "--branch").splitlines() == ["## main", " M new"]
 
 
 def test_only_the_intermediate_files_of_cargo_stay(folder):

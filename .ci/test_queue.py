@@ -10,7 +10,7 @@ import planning
 import pool
 import runner
 import times
-from records import Records
+from records import Records, UnitRecord
 from steps import ALONE, GATE, TEST_BUILD, Step
 
 GATE_STEP = Step("gate", "", "true")
@@ -103,6 +103,22 @@ def test_a_skip_an_edit_during_the_run_or_an_old_build_leaves_a_unit_due(commit,
     assert due(records, units) == ["a", "b", "c"]
     assert runner.run([GATE_STEP, units[2]], {}, records)
     assert due(records, units) == ["a", "b"]
+
+
+def test_a_pass_without_the_real_posts_does_not_count_for_a_run_that_has_them(records, monkeypatch):
+    units = [unit("a", ".ci/skip real-posts 'not set'"), unit("b")]
+    assert runner.run(units, {}, records)
+    assert due(records, units) == []
+    monkeypatch.setenv("STARLING_REAL_POSTS", "/posts")
+    assert due(records, units) == ["a"]
+
+
+def test_one_slow_pass_does_not_keep_a_unit_out_for_ever(records, run_ci):
+    records.write_unit("a", UnitRecord(wall_seconds=5000))
+    assert run_ci(UNITS, minutes_ago=30)
+    assert due(records) == ["a"]
+    assert run_ci(UNITS, minutes_ago=20)
+    assert due(records) == []
 
 
 def test_a_damaged_record_only_makes_its_unit_due(records, run_ci, tmp_path):

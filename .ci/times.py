@@ -18,6 +18,8 @@ LATEST = LOGS / "times.tsv"
 PARTS = LOGS / "test-times.tsv"
 UNKNOWN_SECONDS = 300
 """The wall time that is assumed for a step without a record."""
+CACHED_SECONDS_MAX = 20 * 60
+"""One slow pass on a busy machine must not keep a unit from ever starting again."""
 
 NEXTEST_TIME = re.compile(r"^ +PASS \[ *(?P<seconds>[\d.]+)s\] (?:\(.*?\) )?(?P<part>[\w-]+)", re.MULTILINE)
 PYTEST_TIME = re.compile(r"^file time: (?P<seconds>[\d.]+) s (?P<part>.+)", re.MULTILINE)
@@ -39,7 +41,8 @@ def update(path: Path, timings: Mapping[str, Timing]) -> None:
 def expected_seconds(step: Step, records: Records) -> float:
     """The longer of its committed wall time and the cached one, since a step that runs by itself is faster."""
     committed = read(COMMITTED).get(step.name)
-    return max(committed.wall if committed else UNKNOWN_SECONDS, records.read_unit(step.name).wall_seconds)
+    cached_seconds = min(records.read_unit(step.name).wall_seconds, CACHED_SECONDS_MAX)
+    return max(committed.wall if committed else UNKNOWN_SECONDS, cached_seconds)
 
 
 def sum_by_part(log: str) -> dict[str, float]:
