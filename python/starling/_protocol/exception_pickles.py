@@ -27,9 +27,20 @@ def dumps(error: BaseException, max_bytes: int) -> bytes:
             pickled: bytes = cloudpickle.dumps(_reduced(error, change) if change else error, protocol=5)
             if len(pickled) <= max_bytes and isinstance(loaded := pickle.loads(pickled), BaseException):
                 has_constructor = isinstance(type(error).__init__, types.FunctionType)
-                if change or not has_constructor or str(loaded) == str(error):
+                if change is None and (not has_constructor or str(loaded) == str(error)):
+                    return pickled
+                # Its `__str__` may need the members of an attribute that is now a string.
+                if change is not None and (_can_print(loaded) or not _can_print(error)):
                     return pickled
     return b""
+
+
+def _can_print(error: BaseException) -> bool:
+    try:
+        str(error)
+    except Exception:
+        return False
+    return True
 
 
 def _reduced(error: BaseException, change: Callable[[Any], Any]) -> LoadsAs:
@@ -54,10 +65,16 @@ def _assemble(kind: type[BaseException], args: tuple[Any, ...], attributes: dict
 
 
 def _truncate(value: Any) -> Any:
-    """Returns a small, picklable value unchanged, and otherwise a prefix of the value or of its `repr`."""
+    """Returns a small, picklable value unchanged, and otherwise a prefix of the value or of its `repr`. A named
+    tuple, such as the request in an error of aiohttp, keeps its fields."""
     if isinstance(value, (str, bytes)):
         return value[:_VALUE_BYTES_MAX]
     with contextlib.suppress(Exception):
         if len(cloudpickle.dumps(value, protocol=5)) <= _VALUE_BYTES_MAX:
             return value
+    if isinstance(value, tuple) and hasattr(value, "_fields"):
+        with contextlib.suppress(Exception):
+            fields = tuple.__new__(type(value), map(_truncate, value))
+            if len(cloudpickle.dumps(fields, protocol=5)) <= 2 * _VALUE_BYTES_MAX:
+                return fields
     return repr(value)[:_VALUE_BYTES_MAX]
