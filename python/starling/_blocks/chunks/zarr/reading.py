@@ -15,7 +15,6 @@ from starling._blocks.chunks.fetching import ByteRange, Fetcher, task_fetcher
 from starling._blocks.chunks.grid import Box, Piece
 from starling._blocks.chunks.stored_bytes import Bytes, Extent, InFile, InMemory, RemoteObject, Stored, read_extents
 from starling._blocks.chunks.zarr.arrays import ZarrArray
-from starling._blocks.chunks.zarr.shards import ShardIndex
 from starling._blocks.decline import require
 from starling._blocks.positions import Part
 from starling._dask_compat.sources import Repeat, class_name, repeat_for
@@ -36,7 +35,6 @@ class _Chunk(NamedTuple):
     piece: Piece
     stored: Stored | None
     """`None` if it is missing."""
-    shard_index: ShardIndex | None = None
 
 
 class ZarrReader(ZarrArray):
@@ -114,11 +112,11 @@ class ZarrReader(ZarrArray):
                     else:
                         extents.append(extent)
                 if wanted.index_range is None:
-                    yield from _read_shard(wanted.key, stored, index, extents)
+                    yield from _read_shard(wanted.key, stored, extents)
                 else:
                     shard = RemoteObject(fetcher, self._store, wanted.key)
                     shard.expect(extents)
-                    postponed.append(_read_shard(wanted.key, shard, index, extents))
+                    postponed.append(_read_shard(wanted.key, shard, extents))
         for chunks in postponed:
             yield from chunks
 
@@ -155,16 +153,16 @@ class ZarrReader(ZarrArray):
         import zarr
         from zarr.core.buffer.cpu import Buffer
 
-        if self._sharding is not None and chunk.shard_index is not None:
-            data = self._sharding.with_only(chunk.shard_index, chunk.piece, data)
+        if self._sharding is not None:
+            data = self._sharding.with_only(chunk.piece, data)
         objects: dict[str, Any] = {chunk.key: Buffer.from_array_like(data)}
         path = zarr.storage.StorePath(zarr.storage.MemoryStore(objects), self._array.path)
         return zarr.Array(zarr.AsyncArray(self._array.metadata, path))
 
 
-def _read_shard(key: str, shard: Stored | RemoteObject, index: ShardIndex, extents: list[Extent]) -> Iterator[_Chunk]:
+def _read_shard(key: str, shard: Stored | RemoteObject, extents: list[Extent]) -> Iterator[_Chunk]:
     for extent, stored in read_extents(shard, extents):
-        yield _Chunk(key, extent.piece, stored, index)
+        yield _Chunk(key, extent.piece, stored)
 
 
 def _compare(

@@ -24,7 +24,6 @@ _MISSING: Final = 2**64 - 1
 class ShardIndex(NamedTuple):
     entries: NDArray[np.uint64]
     """The last axis has the offset and the size."""
-    stored: Bytes
 
     def extent_of(self, piece: Piece) -> Extent | None:
         """`None` if the shard lacks the chunk."""
@@ -59,16 +58,14 @@ class Sharding:
         stored = shard.section(shard.size - self.index_size if self._ends_with_index else 0, self.index_size).read()
         entries = np.empty(self._encoding.chunks, self._encoding.dtype)
         codecs.decode(self._encoding.filters, InMemory(stored), codecs.bytes_of(entries))
-        return ShardIndex(entries, stored)
+        return ShardIndex(entries)
 
-    def with_only(self, index: ShardIndex, piece: Piece, chunk: Bytes) -> Bytes:
-        """A shard that has zeros in place of its other chunks. Those take no memory."""
-        extent = index.extent_of(piece)
-        assert extent is not None
-        written = index.entries[index.entries[..., 0] != _MISSING]
-        end = int(written.sum(axis=-1).max())
-        index_start = end if self._ends_with_index else 0
-        shard = np.zeros(max(end, index_start + self.index_size), np.uint8)
-        shard[index_start : index_start + self.index_size] = index.stored
-        shard[extent.start : extent.start + extent.size] = chunk
-        return shard
+    def with_only(self, piece: Piece, chunk: Bytes) -> Bytes:
+        """A shard that lacks all other chunks."""
+        entries = np.full(self._encoding.chunks, _MISSING, self._encoding.dtype)
+        start = 0 if self._ends_with_index else self.index_size
+        entries[tuple(map(operator.mod, piece.position, self._grid))] = start, len(chunk)
+        index = codecs.bytes_of(entries)
+        for step in self._encoding.filters:
+            index = np.frombuffer(step.codec.encode(index), np.uint8)
+        return np.concatenate([chunk, index] if self._ends_with_index else [index, chunk])
