@@ -23,9 +23,11 @@ from starling._blocks.rules.declaring import Original
 from starling._blocks.rules.partials import COMPOSED, reduces_concatenation
 from starling._blocks.rules.storage import Encoded, split_decoders
 from starling._dask_compat.block_functions import is_toolz
+from starling._dask_compat.foreign_sources import is_foreign_source
 from starling._dask_compat.known_functions import Access, KnownFunction, Role, Rule, record_of, unwrap
 from starling._fallbacks import Failure
 from starling._protocol import main_thread
+from starling._protocol.fused_steps import to_owned
 from starling.errors import FutureCancelledError, NativeError
 
 NO_RULE: Final = "it has no native form"
@@ -46,6 +48,8 @@ class Dispatcher:
         self._deferred_size_min = size_min * _DEFERRING_FACTOR if size_min > 1 else size_min
         self._compares = compares
         self.counts: Counter[CallKind] = Counter()
+        self.precedes_foreign_read = False
+        """True while a later call reads from a source that may overwrite what the user's code has returned."""
 
     def call(self, function: Any, args: Sequence[object], kwargs: Mapping[str, object]) -> object:
         """For a call that changes no array. The arguments and the result may be lazy."""
@@ -77,9 +81,8 @@ class Dispatcher:
             if outcome == "declined":
                 # Its parts have been counted.
                 return result
-        elif record is not None and record.role is Role.READS_BLOCK and not kwargs:
-            args, decoders = split_decoders(args)
-            result = self._decode(self._call_original(function, args, kwargs), decoders)
+        elif record is not None and record.role is Role.READS_BLOCK:
+            result = self._read_by_library(function, args, kwargs)
         else:
             result = self._call_original(function, args, kwargs)
         # If the original has raised an error too, the fault was not the rule's.
@@ -90,9 +93,17 @@ class Dispatcher:
 
     def call_unknown(self, function: Original, args: Sequence[object], kwargs: Mapping[str, object]) -> object:
         """For a call that may do anything."""
-        result = self._call_original(main_thread.routed(function), args, kwargs)
+        holder = [self._call_original(main_thread.routed_step(function), args, kwargs)]
         self._count(None, function, "declined", UNKNOWN_CALL)
-        return result
+        return to_owned(holder) if self.precedes_foreign_read else holder.pop()
+
+    def _read_by_library(self, function: Original, args: Sequence[object], kwargs: Mapping[str, object]) -> object:
+        decoders: Sequence[Original] = ()
+        if not kwargs:
+            args, decoders = split_decoders(args)
+        holder = [self._call_original(function, args, kwargs)]
+        may_be_overwritten = self.precedes_foreign_read and is_foreign_source(args[0])
+        return self._decode(to_owned(holder) if may_be_overwritten else holder.pop(), decoders)
 
     def _offer(
         self, record: KnownFunction | None, function: Any, args: Sequence[object], kwargs: Mapping[str, object]

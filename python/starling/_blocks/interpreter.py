@@ -14,6 +14,7 @@ from starling._blocks.engine.passes import force
 from starling._blocks.program import NO_RESULT, Call, Program, StoredProgram
 from starling._blocks.rules import storage
 from starling._blocks.selections.pushing import push_selections
+from starling._dask_compat.foreign_sources import is_foreign_source
 from starling._dask_compat.known_functions import Access, Role, record_of
 from starling._protocol.task_keys import step_reporter
 
@@ -43,9 +44,11 @@ def _run_calls(program: Program, values: Sequence[object], dispatcher: Dispatche
     """Returns the registers."""
     registers: list[Any] = list(values)
     report_step = step_reporter()
-    for call in program.calls:
+    last_foreign_read = _find_last_foreign_read(program, values)
+    for number, call in enumerate(program.calls):
         if report_step:
             report_step()
+        dispatcher.precedes_foreign_read = number < last_foreign_read
         if _may_have_effect(call, registers):
             # Pending steps must neither see what the call does to their inputs, nor fail after it.
             registers = list(map(force, registers))
@@ -65,6 +68,28 @@ def _run_calls(program: Program, values: Sequence[object], dispatcher: Dispatche
         registers.append(result)
         del result
     return registers
+
+
+def _find_last_foreign_read(program: Program, values: Sequence[object]) -> int:
+    """The number of the last call that reads from a source of the user, or else 0."""
+    known_sources: set[int] = set()
+    for number in range(len(program.calls) - 1, 0, -1):
+        call = program.calls[number]
+        if call.function >= len(values):
+            continue
+        function = values[call.function]
+        while type(function) is functools.partial:
+            function = function.func
+        record = record_of(function)
+        if record is None or record.role is not Role.READS_BLOCK:
+            continue
+        source = call.operands[1]
+        if source >= len(values):
+            return number
+        if id(values[source]) not in known_sources and is_foreign_source(values[source]):
+            return number
+        known_sources.add(id(values[source]))
+    return 0
 
 
 def _may_have_effect(call: Call, registers: Sequence[object]) -> bool:

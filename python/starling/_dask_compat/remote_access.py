@@ -38,6 +38,8 @@ class RemoteAccess(NamedTuple):
     pending_bytes: int = 0
     """The size of all that the task has requested ahead."""
     netcdf_manager: object = None
+    final_data: object = None
+    """The array or frame of a write, unless its task goes on to compute with other values."""
 
 
 class RemoteFunction(NamedTuple):
@@ -47,6 +49,8 @@ class RemoteFunction(NamedTuple):
     """Takes the function's arguments. `None` if the call must keep its slot."""
     writes_file: bool = False
     """True if an interruption would leave a truncated file."""
+    source_position: int | None = None
+    """That of the argument from which it may return a block."""
 
     def access_of(self, /, *args: object, **kwargs: object) -> RemoteAccess | None:
         """Like `describe`, but a call that cannot be described keeps its slot."""
@@ -162,7 +166,8 @@ def _write_block(
         start, stop, step = item.indices(length)
         if step != 1 or start % object_length or (stop % object_length and stop != length):
             return None
-    return RemoteAccess(out.store, x.nbytes, writes=True, array=array_at(out.store, out.path))
+    final_data = None if return_stored and load_stored else x
+    return RemoteAccess(out.store, x.nbytes, writes=True, array=array_at(out.store, out.path), final_data=final_data)
 
 
 def _read_bytes(lazy_file: Any, off: int, bs: int | None, delimiter: object) -> RemoteAccess | None:
@@ -199,7 +204,7 @@ def _write_csv(df: Any, fil: Any, **options: object) -> RemoteAccess | None:
 def _write_frame(frame: Any, file_system: object, options: Mapping[str, object]) -> RemoteAccess | None:
     if class_name(frame) != "pandas.DataFrame" or not is_remote(file_system) or not _is_plain(options):
         return None
-    return RemoteAccess(file_system, int(frame.memory_usage().sum()), writes=True)
+    return RemoteAccess(file_system, int(frame.memory_usage().sum()), writes=True, final_data=frame)
 
 
 def _read_scenes(
@@ -229,8 +234,8 @@ def _is_plain(option: object) -> bool:
 
 _PARQUET: Final = "dask.dataframe.io.parquet.arrow"
 FUNCTIONS: Final = (
-    RemoteFunction("dask.array.core", "getter", _read_block),
-    RemoteFunction("dask.array.core", "load_store_chunk", _write_block),
+    RemoteFunction("dask.array.core", "getter", _read_block, source_position=0),
+    RemoteFunction("dask.array.core", "load_store_chunk", _write_block, source_position=1),
     RemoteFunction("dask.bytes.core", "read_block_from_file", _read_bytes),
     RemoteFunction("dask.dataframe.io.csv", "_write_csv", _write_csv, writes_file=True),
     RemoteFunction(_PARQUET, "ArrowDatasetEngine._read_table", _read_parquet),

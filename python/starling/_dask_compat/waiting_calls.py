@@ -44,15 +44,16 @@ _PARQUET_CALLERS: Final = ("starling._read_categories", "starling._read_part", "
 """Their first argument has one of these classes."""
 
 
-def route(function: _Function, bind: _Bind) -> _Function:
-    """An equivalent function, in which `bind` has wrapped all that may run the user's code."""
+def route(function: _Function, bind: _Bind, bind_step: _Bind) -> _Function:
+    """An equivalent function, in which all that may run the user's code is wrapped: by `bind` if that is the whole
+    function, and by `bind_step` if it is one of several calls, of which another may wait."""
     if not _may_wait(function):
         return bind(function)
     if _is_task(function):
-        task: _Function = _route_node(function, bind)
+        task: _Function = _route_node(function, bind_step)
         return task
     if _runs_node(function):
-        return lambda node, *args: function(route(node, bind), *args)
+        return lambda node, *args: function(route(node, bind, bind_step), *args)
     if _name_of(function) in _PARQUET_CALLERS:
         return lambda inner, *args: (function if _may_wait(inner) else bind(function))(inner, *args)
     return function
@@ -80,7 +81,7 @@ def _route_node(node: Any, bind: _Bind) -> Any:
     if _is_subgraph(node):
         args[0] = {key: _route_node(inner, bind) for key, inner in args[0].items()}
     elif _name_of(function) != "dask.to_container":
-        function = route(function, bind)
+        function = route(function, bind, bind)
     return sys.modules["dask._task_spec"].Task(node.key, function, *args, **kwargs)
 
 

@@ -3,14 +3,24 @@ what a pickle round trip gives, and share nothing mutable with anything else."""
 
 from __future__ import annotations
 
+import functools
 import itertools
 import pickle
 import sys
+import types
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from starling._protocol import array_pickles, call_format, custom_serializers, fresh_lists, serialization, task_keys
-from starling._protocol.main_thread import on_main, routed, task_thread
+from starling._protocol import (
+    array_pickles,
+    call_format,
+    custom_serializers,
+    fresh_lists,
+    ownership,
+    serialization,
+    task_keys,
+)
+from starling._protocol.main_thread import on_main, routed, routed_step, task_thread
 from starling._protocol.wire import Buffer
 
 _SMALL_BYTES_MAX: Final = 4096
@@ -130,10 +140,34 @@ def run_branches(steps: Sequence[tuple[Any, ...]], input_count: int, key: Any, *
             if report_step:
                 report_step()
             own_literals = list(itertools.islice(literals, step.literal_count))
+            # A source may reuse its buffer, or share it with the unknown function.
+            reads = any(map(_is_block_reader, own_literals))
+            if reads:
+                for earlier in outputs.keys() & range(input_count, number):
+                    outputs[earlier] = to_owned([outputs.pop(earlier)])
             outputs[number] = run_calls(step.program, own_literals, _take_for_branch(outputs, step))
+            if reads and number < input_count + len(steps) - 1:
+                outputs[number] = to_owned([outputs.pop(number)])
     finally:
         task_keys.steps_by_thread.pop(thread, None)
     return outputs.popitem()[1]
+
+
+def _is_block_reader(literal: object) -> bool:
+    while type(literal) is functools.partial:
+        literal = literal.func
+    if type(literal) is not types.FunctionType:
+        return False
+    return literal.__module__ == "dask.array.core" and literal.__name__.startswith("getter")
+
+
+def to_owned(holder: list[Any]) -> Any:
+    """Takes the only item out of the list. Returns it, or a copy if something else could change it."""
+    if ownership.own(holder):
+        return holder.pop()
+    outputs = {0: holder.pop()}
+    _isolate(outputs, 0)
+    return outputs.pop(0)
 
 
 def _take_for_branch(outputs: dict[int, Any], step: BranchStep) -> list[Any]:
@@ -154,9 +188,9 @@ def run_calls(program: Program, variables: Sequence[Any], values: list[Any]) -> 
     get = registers.__getitem__
     for output, function, args, kwargs, released in calls:
         if kwargs:
-            registers[output] = routed(registers[function])(*map(get, args), **{name: get(at) for name, at in kwargs})
+            registers[output] = routed_step(get(function))(*map(get, args), **{name: get(at) for name, at in kwargs})
         else:
-            registers[output] = routed(registers[function])(*map(get, args))
+            registers[output] = routed_step(get(function))(*map(get, args))
         for at in released:
             registers[at] = None
     return registers[result]

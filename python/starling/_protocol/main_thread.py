@@ -26,6 +26,8 @@ class Router(Protocol):
 
     def route(self, function: Callable[..., Any]) -> Callable[..., Any]: ...
 
+    def route_step(self, function: Callable[..., Any]) -> Callable[..., Any]: ...
+
 
 router: Router | None = None
 task_variables: Final[list[contextvars.ContextVar[Any]]] = [bundle_format.running]
@@ -53,3 +55,8 @@ def on_main(function: _Function) -> _Function:
 def routed(function: _Function) -> _Function:
     """For a function that a task names. Only known readers, writers and their callers stay on the task's thread."""
     return function if router is None else cast(_Function, router.route(function))
+
+
+def routed_step(function: _Function) -> _Function:
+    """Like :func:`routed`, for a call whose result the task may still hold when it waits for a store."""
+    return function if router is None else cast(_Function, router.route_step(function))

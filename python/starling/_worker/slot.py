@@ -58,6 +58,7 @@ from starling._worker.events import notify_sender, to_node
 from starling._worker.failures import raised_frame, reschedule_request
 from starling._worker.prefetch import Call, PrefetchBuffer
 from starling._worker.shared_arrays import shared_arrays
+from starling._worker.store_waits import raster_options
 from starling._worker.worker_info import Worker as Worker
 from starling.actor import ActorInfo
 from starling.plugins import _host as plugin_host
@@ -272,6 +273,8 @@ class Slot:
         finally:
             if recording is not None:
                 recording.close()
+            if raster_options.left_open:
+                raster_options.publish(thread)
             del self._running[thread], functions_by_thread[thread], task_keys.calls_by_thread[thread]
             if self._uses:
                 for use in reversed(self._uses.pop(thread, ())):

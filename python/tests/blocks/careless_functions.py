@@ -77,6 +77,21 @@ def reuse(block, name):
     return buffer.copy() if _is_careful else buffer
 
 
+class ReusingSource:
+    """Reads each block into the same buffer, which its copies in a process share. `wrap` must undo itself."""
+
+    def __init__(self, values, wrap=np.asarray, owner=None):
+        self.values = values
+        self.wrap = wrap
+        self.owner = owner or uuid.uuid4().hex
+        self.shape = values.shape
+        self.dtype = values.dtype
+        self.ndim = values.ndim
+
+    def __getitem__(self, index):
+        return self.wrap(reuse(self.wrap(self.values[index]), self.owner))
+
+
 FUNCTIONS = {function.__name__: function for function in (change, spoil, same, view, keep, keep_input, reuse)}
 
 
@@ -90,6 +105,12 @@ def as_tasks(array, function, *args):
     name = f"own-{uuid.uuid4().hex}"
     tasks = {(name, *key[1:]): (function, key, *args) for key in flatten(array.__dask_keys__())}
     return da.Array(HighLevelGraph.from_collections(name, tasks, [array]), name, array.chunks, meta=array._meta)
+
+
+def as_tasks_of_two(first, second, function):
+    name = f"own-{uuid.uuid4().hex}"
+    tasks = {(name, *key[1:]): (function, key, (second.name, *key[1:])) for key in flatten(first.__dask_keys__())}
+    return da.Array(HighLevelGraph.from_collections(name, tasks, [first, second]), name, first.chunks, meta=first._meta)
 
 
 def apply(array, name, method):

@@ -1,16 +1,20 @@
 """With fusion, each future has an outcome, and each store gets writes, that it could have had without fusion.
 
 Each case is a random graph with several results and injected faults. It runs on a cluster with and without fast blocks.
+Other cases have functions and sources that reuse a buffer, beside reads from a slow store.
 `check` runs this file, since it needs Zarr. `FUSION_CASES` sets the number of cases, and `BLOCK_SEED` the first.
 """
 
 import collections
 import dataclasses
 import enum
+import functools
+import operator
 import os
 import random
 import signal
 import time
+import uuid
 from pathlib import Path
 
 import careless_functions
@@ -19,6 +23,7 @@ import dask.array as da
 import numpy as np
 import pytest
 import zarr
+from slow_store import SlowStore
 
 from starling import Client, futures_of, wait
 
@@ -339,3 +344,42 @@ def test_a_chain_of_tasks_is_not_fused_across_an_update_in_place(cluster, tmp_pa
         stored.map_blocks(fail_once, meta=VALUES[:0]).compute(scheduler=cluster, retries=1, optimize_graph=False)
     np.testing.assert_array_equal(source[:], VALUES + 273)
     assert sorted(count_writes(target).values()) == [1, 1, 1, 2]
+
+
+@pytest.fixture(scope="module")
+def slow_store(tmp_path_factory):
+    with SlowStore(tmp_path_factory.mktemp("store"), 0.02).serving() as store:
+        zarr.create_array(store.folder / "data/x", data=VALUES, chunks=(1, 4))
+        yield store
+
+
+def random_term(rng, store):
+    """An array that may be in a reused buffer, and its values. Each has buffers of its own, as Dask requires."""
+    if rng.random() < 0.4:
+        factor = rng.randint(2, 9)
+        source = careless_functions.ReusingSource(VALUES * factor)
+        return da.from_array(source, (1, 4), name=False), VALUES * factor
+    remote = zarr.open_array(f"{store.url}/data/x", mode="r", zarr_format=3)
+    array = da.from_array(remote, (1, 4), name=False)
+    if rng.random() < 0.6:
+        reuse = functools.partial(careless_functions.reuse, name=uuid.uuid4().hex)
+        if rng.random() < 0.7:
+            # Dask fuses this with the reads of other terms.
+            return array.map_blocks(reuse, meta=VALUES[:0]), VALUES
+        return careless_functions.as_tasks(array, reuse), VALUES
+    return array, VALUES
+
+
+@pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + CASE_COUNT))
+def test_fusion_over_a_slow_store_changes_no_value_in_a_reused_buffer(cluster, slow_store, seed):
+    rng = random.Random(seed)
+    array, expected = random_term(rng, slow_store)
+    for _ in range(rng.randint(1, 3)):
+        term, values = random_term(rng, slow_store)
+        combine = rng.choice([operator.add, operator.sub, np.maximum, lambda left, right: right * 2 - left])
+        array, expected = combine(array, term), combine(expected, values)
+    finish = rng.choice([operator.neg, lambda block: block.sum(0), lambda block: block.max(1)])
+    settings = rng.choice([{"starling.native": "off"}, {}, {"starling.native-min-size": 0}])
+    with dask.config.set(settings):
+        result = finish(array).compute(scheduler=cluster, optimize_graph=rng.random() < 0.8)
+    np.testing.assert_array_equal(result, finish(expected))

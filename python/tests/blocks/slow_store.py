@@ -19,6 +19,7 @@ class Request(NamedTuple):
     path: str
     in_flight: int
     """When it arrived, with itself."""
+    authorization: str | None = None
 
 
 class SlowStore(ThreadingHTTPServer):
@@ -88,7 +89,7 @@ class _Handler(BaseHTTPRequestHandler):
         server = self.server
         with server.lock:
             server.in_flight += 1
-            request = Request(self.command, path, server.in_flight)
+            request = Request(self.command, path, server.in_flight, self.headers["Authorization"])
             server.requests.append(request)
         refusal = server.intercept(request)
         if not refusal:

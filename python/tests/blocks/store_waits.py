@@ -5,6 +5,7 @@ import contextlib
 import functools
 import itertools
 import json
+import operator
 import os
 import pickle
 import signal
@@ -12,10 +13,12 @@ import sqlite3
 import threading
 import time
 import types
+import uuid
 from concurrent.futures import ThreadPoolExecutor, wait
 from urllib.parse import urljoin
 from urllib.request import ProxyHandler, Request, build_opener
 
+import aiohttp
 import dask
 import dask.array as da
 import dask.dataframe as dd
@@ -30,6 +33,8 @@ import s3fs
 import xarray as xr
 import zarr
 from block_runs import ANY_SIZE
+from careless_functions import ReusingSource
+from dask._task_spec import Task
 from dask.dataframe.io.csv import _write_csv
 from slow_store import CREDENTIAL, SlowStore, s3_options
 from waiting import until
@@ -601,3 +606,126 @@ def test_the_neighbours_of_a_crash_run_again_one_at_a_time(store):
     result = through(crash_once, open_array(store)).blocks[:2]
     expect_overlap(store)
     np.testing.assert_array_equal(result.compute(), VALUES[:2])
+
+
+def double_into_buffer(block, kind):
+    """Each thread has one buffer."""
+    buffer = vars(threading.current_thread()).setdefault("buffer_of_test", np.empty((1, 400)))
+    np.multiply(block, 2, out=buffer)
+    return {"array": buffer, "view": buffer[:], "dict": {"block": buffer}}[kind]
+
+
+@pytest.mark.parametrize("native", ["on", "off"])
+@pytest.mark.parametrize("kind", ["array", "view", "dict", "source"])
+def test_a_reused_buffer_keeps_its_values_during_a_later_read(store, kind, native):
+    remote = open_array(store)
+    source = ReusingSource(2 * VALUES)
+    name = f"difference-{uuid.uuid4().hex}"
+    tasks = {}
+    for row in range(len(VALUES)):
+        # The nesting fixes the order of the calls, which Dask's fusion would choose.
+        index = slice(row, row + 1), slice(0, 400)
+        read = Task(None, da.core.getter, remote, index)
+        if kind == "source":
+            doubled = Task(None, da.core.getter, source, index)
+        else:
+            doubled = Task(None, double_into_buffer, VALUES[index], kind)
+        if kind == "dict":
+            doubled = Task(None, operator.getitem, doubled, "block")
+        tasks[name, row, 0] = Task((name, row, 0), operator.sub, doubled, read)
+    difference = da.Array(tasks, name, ((1,) * len(VALUES), (400,)), meta=VALUES[:0])
+    with dask.config.set({"starling.native": native} | ANY_SIZE):
+        np.testing.assert_array_equal(difference.compute(), VALUES)
+    assert (most_in_flight(store) > 1) == (kind != "dict")
+
+
+@pytest.mark.parametrize("native", ["on", "off"])
+@pytest.mark.parametrize("kind", ["array", "dict"])
+def test_a_reused_buffer_keeps_its_values_during_its_upload(store, kind, native):
+    # A block has more chunks than a task uploads at once.
+    zarr.create_array(store.folder / "data/y", shape=VALUES.shape, chunks=(1, 10), dtype="f8")
+    doubled = da.from_array(VALUES, (1, 400), name=False).map_blocks(double_into_buffer, kind, meta=VALUES[:0])
+    if kind == "dict":
+        doubled = doubled.map_blocks(operator.getitem, "block", meta=VALUES[:0])
+    with dask.config.set({"starling.native": native} | ANY_SIZE):
+        doubled.store(open_array(store, "s3fs", "y"), lock=False)
+    np.testing.assert_array_equal(zarr.open_array(store.folder / "data/y"), 2 * VALUES)
+    rows = [request.path.split("/")[-2] for request in store.requests if request.method == "PUT"]
+    assert len(list(itertools.groupby(rows))) > len(VALUES), "the uploads of blocks have not overlapped"
+
+
+@pytest.mark.parametrize("kind", ["csv", "parquet"])
+def test_a_frame_in_a_reused_buffer_keeps_its_values_during_its_upload(store, kind):
+    def double(frame):
+        buffer = vars(threading.current_thread()).setdefault("column_of_test", np.empty(5))
+        return pd.DataFrame({"v": np.multiply(frame.v.to_numpy(), 2, out=buffer)}, copy=False)
+
+    rows = dd.from_pandas(pd.DataFrame({"v": np.arange(80.0)}), 16).map_partitions(double, meta={"v": "f8"})
+    overlapped = expect_overlap(store, "PUT")
+    hold = store.intercept
+    store.intercept = lambda request: "part" in request.path and hold(request)
+    getattr(rows, f"to_{kind}")("s3://data/rows", storage_options=s3_options(store.url))
+    written = pd.concat(map(getattr(pd, f"read_{kind}"), store.folder.glob("data/rows/*")))
+    assert sorted(written.v) == list(range(0, 160, 2))
+    assert overlapped.is_set()
+
+
+def test_a_functions_options_of_rasterio_reach_only_its_own_requests(store):
+    import rasterio
+
+    url = f"{store.url}/data/private"
+
+    def read_privately(block):
+        with rasterio.Env(GDAL_HTTP_HEADERS=f"Authorization: {CREDENTIAL}"):
+            with contextlib.suppress(rasterio.RasterioIOError):
+                rasterio.open(f"{url}-{block[0, 0]}.tif")
+            time.sleep(0.2)
+        return block
+
+    result = geotiff_job(store).map_blocks(read_privately, meta=VALUES[:0])
+    # The later requests of a read then begin while the function runs for an earlier one.
+    store.latency_seconds = 0.2
+    store.requests.clear()
+    with dask.annotate(speculative=False):
+        np.testing.assert_array_equal(result.compute(), VALUES)
+    assert {("private" in request.path, request.authorization) for request in store.requests} == {
+        (True, CREDENTIAL),
+        (False, None),
+    }
+    assert max(request.in_flight for request in store.requests) > 1
+
+
+def test_options_of_rasterio_that_stay_open_apply_to_all_reads_until_they_are_closed(client, store):
+    import rasterio
+
+    def enter():
+        get_worker().options_of_test = rasterio.Env(GDAL_HTTP_HEADERS=f"Authorization: {CREDENTIAL}").__enter__()
+
+    def enter_and_leave(block):
+        with rasterio.Env(GDAL_HTTP_HEADERS="Authorization: other"):
+            return block
+
+    def headers_of_job(name):
+        (store.folder / name / "data").mkdir(parents=True)
+        job = geotiff_job(types.SimpleNamespace(folder=store.folder / name, url=f"{store.url}/{name}"))
+        store.requests.clear()
+        with dask.annotate(speculative=False):
+            job.map_blocks(enter_and_leave, meta=VALUES[:0]).compute()
+        return {request.authorization for request in store.requests}
+
+    client.run(enter)
+    try:
+        assert headers_of_job("open") == {CREDENTIAL}
+    finally:
+        client.run(lambda: get_worker().options_of_test.__exit__())
+    assert headers_of_job("closed") == {None}
+
+
+def test_a_refusal_of_a_web_server_can_be_printed(store):
+    array = da.from_zarr(open_array(store))
+    store.intercept = lambda request: 403
+    with pytest.raises(aiohttp.ClientResponseError) as raised:
+        array[0].compute()
+    assert raised.value.status == 403
+    assert "403" in str(raised.value)
+    assert f"{store.url}/data/x/c/0/0" in str(raised.value)

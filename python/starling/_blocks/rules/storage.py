@@ -16,7 +16,7 @@ from starling._blocks.chunks.xarray_sources import Decoder
 from starling._blocks.chunks.zarr.reading import ZarrReader
 from starling._blocks.chunks.zarr.writing import ZarrWriter
 from starling._blocks.decline import Declined, StoreFailed, is_dry_run, require, require_values
-from starling._blocks.engine import steps
+from starling._blocks.engine import passes, steps
 from starling._blocks.engine.lazy import Array, Block, DType, as_block
 from starling._blocks.positions import Part, is_integer
 from starling._blocks.rules.declaring import Original, example, pure
@@ -24,6 +24,7 @@ from starling._blocks.rules.parts import READ_PART, BlockPart
 from starling._dask_compat import block_functions, stored_arrays
 from starling._dask_compat.known_functions import Check, Example, Role, Rule, add_rule, file_functions
 from starling._dask_compat.sources import Repeat, class_name, repeat_for
+from starling._worker.store_waits.borrowed_results import final_write
 from starling.errors import FutureCancelledError
 
 
@@ -153,7 +154,9 @@ def write(
         require_values(False, "a chunk has only the fill value")
         return result
     try:
-        writer.write(selection, as_block(block), lock)
+        values = passes.force(as_block(block))
+        with final_write(values) if writer.is_remote else contextlib.nullcontext(values) as owned:
+            writer.write(selection, owned, lock)
     except (Declined, StoreFailed):
         raise
     except Exception as error:

@@ -3,5 +3,6 @@
 `hooks` wraps the known readers and writers, `waiting` decides whether their task may give up its slot, `turns` lets one
 task of the process compute at a time, and `depth` decides how many may wait. `requests` keeps the requests within the
 user's `limits` and the store's `throttling`, and `traffic` counts them. `clients` adapts the libraries' connections.
-`lending` keeps the user's code on the main thread.
+`lending` keeps the user's code on the main thread. `borrowed_results` and `raster_options` keep one task from changing
+what another one uses.
 """

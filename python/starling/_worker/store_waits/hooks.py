@@ -10,7 +10,7 @@ from starling._core import task_context
 from starling._dask_compat import import_hooks, patching, remote_access
 from starling._dask_compat.remote_access import RemoteFunction
 from starling._protocol import main_thread
-from starling._worker.store_waits import clients, shared_stores
+from starling._worker.store_waits import clients, raster_options, shared_stores
 
 
 @functools.cache
@@ -19,6 +19,7 @@ def install() -> None:
         import_hooks.optimize_after_import(target.module, functools.partial(_wrap, target))
     clients.install()
     shared_stores.install()
+    raster_options.install()
 
 
 def _wrap(target: RemoteFunction, module: types.ModuleType) -> None:
@@ -43,7 +44,19 @@ def _write_file(target: RemoteFunction, original: Callable[..., object], /, *arg
 def _call(target: RemoteFunction, original: Callable[..., object], /, *args: object, **kwargs: object) -> object:
     access = target.access_of(*args, **kwargs)
     if access is None:
-        return main_thread.on_main(original)(*args, **kwargs)
+        holder = [main_thread.on_main(original)(*args, **kwargs)]
+        position = target.source_position
+        if main_thread.router is not None and position is not None:
+            from starling._worker.store_waits.borrowed_results import protect_block
+
+            protect_block(holder, args[position] if position < len(args) else None)
+        return holder.pop()
+    from starling._worker.store_waits.borrowed_results import final_write
     from starling._worker.store_waits.calls import call_without_slot
 
-    return call_without_slot(functools.partial(original, *args, **kwargs), access)
+    if access.final_data is None or not any(argument is access.final_data for argument in args):
+        return call_without_slot(functools.partial(original, *args, **kwargs), access)
+    with final_write(access.final_data) as data:
+        args = tuple(data if argument is access.final_data else argument for argument in args)
+        # The task keeps its last access, which must not keep the data.
+        return call_without_slot(functools.partial(original, *args, **kwargs), access._replace(final_data=None))

@@ -17,6 +17,7 @@ from starling._core import task_context
 from starling._dask_compat import waiting_calls
 from starling._protocol import main_thread
 from starling._worker.call_threads import CallThreads
+from starling._worker.store_waits import borrowed_results
 from starling.errors import FutureCancelledError
 
 
@@ -50,7 +51,10 @@ class Lender:
         return functools.partial(self._call, function) if self._may_borrow() else function
 
     def route(self, function: Callable[..., Any]) -> Callable[..., Any]:
-        return waiting_calls.route(function, self.bind) if self._may_borrow() else function
+        return waiting_calls.route(function, self.bind, self._bind_step) if self._may_borrow() else function
+
+    def route_step(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        return waiting_calls.route(function, self._bind_step, self._bind_step) if self._may_borrow() else function
 
     def interrupt(self, thread: int, raise_in: Callable[[int], None]) -> None:
         """Cancels the task of a thread, wherever it runs."""
@@ -62,6 +66,9 @@ class Lender:
                 loan.is_cancelled = True
                 if self.borrower == thread:
                     raise_in(self.thread)
+
+    def _bind_step(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        return functools.partial(self._call, borrowed_results.call_step, function)
 
     def _may_borrow(self) -> bool:
         thread = threading.get_ident()

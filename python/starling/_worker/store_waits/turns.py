@@ -58,6 +58,8 @@ class Task:
     cancelled_at: float | None = None
     is_speculative: bool = False
     is_writing_file: bool = False
+    has_borrowed_memory: bool = False
+    """True if it may hold a value that the user's code overwrites when another task calls that."""
     history: depth.TaskHistory | None = None
     """Set from its first wait on, like the rest."""
     access: RemoteAccess | None = None

@@ -14,9 +14,9 @@ from typing import Final
 
 from starling import lock
 from starling._core import task_context
-from starling._dask_compat.remote_access import RemoteAccess
+from starling._dask_compat.remote_access import GDAL, RemoteAccess
 from starling._protocol import main_thread, pinned_results, task_keys
-from starling._worker.store_waits import depth, limits
+from starling._worker.store_waits import depth, limits, raster_options
 from starling._worker.store_waits.traffic import traffic
 from starling._worker.store_waits.turns import State, Task, Turns
 from starling.errors import FutureCancelledError
@@ -117,6 +117,8 @@ def _turns_of_process() -> Turns | None:
 def _may_leave(turns: Turns, task: Task, access: RemoteAccess) -> bool:
     # If a neighbour crashed the process after such a write, its task would update the array a second time.
     if turns.is_updated_in_place(access):
+        return False
+    if task.has_borrowed_memory or (access.source is GDAL and not raster_options.are_confined()):
         return False
     if _keeps_slot.get() or lock._is_any_held() or _is_within_unknown_function():
         return False
