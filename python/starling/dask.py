@@ -84,7 +84,7 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
 def _get(client: Client, dsk: Any, keys: Any, sync: bool, options: Mapping[str, Any]) -> Any:
     notice = PlanningNotice(find_arrays(dsk))
     with paused_gc(), notice.watch():
-        lowered = graphs.lower(dsk, keys)
+        lowered = graphs.lower(dsk, keys, _has_retries(options))
     lowered = lowered._replace(keys=[lowered.keys, repetition.appending_keys(lowered.graph)])
     staging = Staging.BLOCKING if sync else Staging.NONE
     futures = graphs.map_keys(
@@ -175,10 +175,15 @@ def _submit_together(
     positions = [position for position, value in enumerate(values) if is_dask_collection(value)]
     notice = PlanningNotice(find_arrays_of(values[position] for position in positions))
     with paused_gc(), notice.watch():
-        lowered, collections = graphs.lower_collections([values[it] for it in positions], optimize_graph, finalize)
+        chosen = [values[position] for position in positions]
+        lowered, collections = graphs.lower_collections(chosen, optimize_graph, finalize, _has_retries(options))
     futures = _submit_lowered(client, lowered, options, keeps_futures=True, staging=Staging.DEFERRED, notice=notice)
     copies = ({key: Future(futures[key]._task, client, futures[key].key) for key in keys} for keys in lowered.keys)
     return list(zip(positions, collections, copies, strict=True))
+
+
+def _has_retries(options: Mapping[str, Any]) -> bool:
+    return bool(with_annotations(options).get("retries"))
 
 
 def _submit_lowered(

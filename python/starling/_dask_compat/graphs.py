@@ -46,17 +46,19 @@ __all__ = [
 ]
 
 
-def lower(dsk: Any, keys: Any) -> Lowered:
+def lower(dsk: Any, keys: Any, has_retries: bool = False) -> Lowered:
     """The tasks of what Dask gives to a scheduler. The keys keep their nesting, but may change."""
     return lowering_passes.run(
-        lower_graph(dsk, keys) if isinstance(dsk, Mapping) else lowering.lower_expression(dsk, keys)
+        lower_graph(dsk, keys) if isinstance(dsk, Mapping) else lowering.lower_expression(dsk, keys, has_retries)
     )
 
 
-def lower_collections(collections: list[Any], optimize_graph: bool, finalize: bool) -> tuple[Lowered, list[Any]]:
+def lower_collections(
+    collections: list[Any], optimize_graph: bool, finalize: bool, has_retries: bool = False
+) -> tuple[Lowered, list[Any]]:
     """One graph for all collections, with a flat list of keys for each: the key of its result if `finalize`, and
     otherwise those of its partitions. Also returns the collections that can be rebuilt from these partitions."""
-    lowered, collections = lowering.lower_collections(collections, optimize_graph, finalize)
+    lowered, collections = lowering.lower_collections(collections, optimize_graph, finalize, has_retries)
     return lowering_passes.run(lowered), collections
 
 

@@ -13,18 +13,21 @@ from dask.core import flatten
 from dask.highlevelgraph import HighLevelGraph
 
 from starling import _fallbacks
+from starling._dask_compat.effects import Effect, EffectFinder
 from starling._dask_compat.lazy_lowering import lower_lazily
 from starling._dask_compat.lowered import Lowered, largest_block_bytes, map_keys
 
 
-def lower_expression(expression: Any, keys: Any) -> Lowered:
+def lower_expression(expression: Any, keys: Any, has_retries: bool = False) -> Lowered:
     """The tasks of an optimized expression."""
-    fused, keys = _fuse(expression, keys)
+    fused, keys = _fuse(expression, keys, has_retries)
     names, block_bytes = list(_layer_names(expression)), largest_block_bytes(expression)
     return _materialize(fused, keys)._replace(layer_names=names, expression=fused, block_bytes=block_bytes)
 
 
-def lower_collections(collections: list[Any], optimize_graph: bool, finalize: bool) -> tuple[Lowered, list[Any]]:
+def lower_collections(
+    collections: list[Any], optimize_graph: bool, finalize: bool, has_retries: bool = False
+) -> tuple[Lowered, list[Any]]:
     # Dask sorts the collections of an expression by their optimizers, and does not restore their order.
     by_optimizer: dict[Any, dict[int, Any]] = {}
     for position, collection in enumerate(collections):
@@ -38,7 +41,7 @@ def lower_collections(collections: list[Any], optimize_graph: bool, finalize: bo
     for expressions in by_optimizer.values():
         roots = list(expressions.values())
         if finalize:
-            lowered = lower_expression(*optimize_results(roots))
+            lowered = lower_expression(*optimize_results(roots), has_retries)
         else:
             optimized = _ExprSequence(*roots).optimize()
             lowered = _materialize(optimized, optimized.__dask_keys__())._replace(expression=optimized)
@@ -101,13 +104,22 @@ def _expand(expression: Any, keys: Any) -> Lowered:
     return Lowered(convert_legacy_graph(expression.__dask_graph__()), keys, annotations or {}, [])
 
 
-def _fuse(expression: Any, keys: Any) -> tuple[Any, Any]:
+def _count_unknown_steps(expression: Any) -> int:
+    """The operations of frames that are given a function which Starling does not know."""
+    finder = EffectFinder()
+    return sum(finder.of_value(step.operands) >= Effect.UNKNOWN for step in expression.walk())
+
+
+def _fuse(expression: Any, keys: Any, has_retries: bool) -> tuple[Any, Any]:
     """Applies blockwise fusion to a sequence of expressions, which Dask does only for a single frame. The keys
     change."""
     frames = sys.modules.get("dask.dataframe.dask_expr._expr")
     if frames is None or type(expression) is not _ExprSequence:
         return expression, keys
     try:
+        # The retry of one such function must not repeat another.
+        if has_retries and _count_unknown_steps(expression) > 1:
+            return expression, keys
         # Fuse all at once, or shared operations would be duplicated for each result.
         fused = frames.optimize_blockwise_fusion(expression)
         before, after = (list(flatten(each.__dask_keys__())) for each in (expression, fused))

@@ -31,6 +31,9 @@ class RetrySafety:
             return False
         if Effect.UNKNOWN in earlier and not may_follow_unknown(self._graph, key, self._effect_of(key)):
             return False
+        # The retry of one unknown function must not repeat another. A task that writes may have one too.
+        if Effect.UNKNOWN in earlier and self._graph.has_retries and self._effect_of(key) >= Effect.UNKNOWN:
+            return False
         if len(branches) > 1:
             # An unknown function may write. Dask itself joins it with the next steps of its block, but never with
             # other blocks.

@@ -19,6 +19,7 @@ from dask._task_spec import Alias, Task, TaskRef
 from submitted import on_submit
 
 from starling import Client, TaskTimeout, get_worker
+from starling._dask_compat.releases import version_of
 from starling._graph.fusion import find_groups
 from starling._graph.target import Target
 
@@ -69,9 +70,61 @@ def sleep_for(seconds: float, value: int = 0) -> int:
     return value + 1
 
 
+class FailingSource:
+    """Its reads are known steps, which may share a task with an unknown function."""
+
+    def __init__(self, step: Any) -> None:
+        self.step = step
+
+    def __getitem__(self, value: int) -> int:
+        return int(self.step(value))
+
+
 def test_each_step_has_all_the_retries(client: Client, calls: list[bytes], tmp_path: Path) -> None:
-    steps = [failing(tmp_path / name, 2) for name in "abc"]
-    assert (run_chain(client, *steps, retries=2), len(calls)) == (3, 1)
+    graph = {
+        ("step", 0): (da.core.getter, FailingSource(failing(tmp_path / "a", 2)), 0, False),
+        ("step", 1): (failing(tmp_path / "b", 2), ("step", 0)),
+        ("step", 2): (da.core.getter, FailingSource(failing(tmp_path / "c", 2)), ("step", 1), False),
+    }
+    assert (client.get(graph, ("step", 2), retries=2), len(calls)) == (3, 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("between", ["nothing", "branches", "reduction"])
+def test_the_retry_of_a_function_repeats_no_other_function(client: Client, tmp_path: Path, between: str) -> None:
+    def count(block: Any) -> Any:
+        failing(tmp_path / "counted", 0)()
+        return block
+
+    def fail_once(block: Any) -> Any:
+        failing(tmp_path / str(block.max()), 1)()
+        return block
+
+    blocks = da.from_array(np.arange(80_000.0).reshape(4, -1), (1, -1))
+    blocks = blocks.map_blocks(count, meta=blocks._meta)
+    if between == "branches":
+        blocks = blocks[:, 1:] + blocks[:, :-1]
+    elif between == "reduction":
+        blocks = blocks + blocks.min(1, keepdims=True)
+    total = blocks.map_blocks(fail_once, meta=blocks._meta).sum()
+    client.compute(total, retries=1, optimize_graph=between != "nothing").result()
+    assert (tmp_path / "counted").read_text() == "...."
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_blocking", [True, False])
+def test_the_retry_of_a_frames_function_repeats_no_other(client: Client, tmp_path: Path, is_blocking: bool) -> None:
+    def step(frame: Any, name: str, failures: int) -> Any:
+        failing(tmp_path / f"{name}-{frame.index[0]}", failures)()
+        return frame
+
+    rows = pytest.importorskip("dask.dataframe").from_pandas(pd.DataFrame({"v": range(4)}), 2)
+    rows = rows.map_partitions(step, "first", 0, meta=rows._meta).map_partitions(step, "second", 1, meta=rows._meta)
+    result = rows.compute(scheduler=client, retries=1) if is_blocking else client.compute(rows, retries=1).result()
+    assert list(result.v) == [0, 1, 2, 3]
+    # Earlier releases may fuse the two themselves.
+    if version_of("dask") >= (2026, 11):
+        assert [file.read_text() for file in tmp_path.glob("first-*")] == [".", "."]
 
 
 def test_no_step_has_more_retries(client: Client, tmp_path: Path) -> None:
@@ -96,7 +149,8 @@ def test_the_tasks_of_a_template_count_their_steps(client: Client, calls: list[b
     def flaky(name: str, value: int) -> int:
         return failing(tmp_path / name, 1)(value) - 1 if value == 299 else value
 
-    graph = {("a", at): (flaky, "first", at) for at in range(300)}
+    source = FailingSource(functools.partial(flaky, "first"))
+    graph: dict[Any, Any] = {("a", at): (da.core.getter, source, at, False) for at in range(300)}
     graph |= {("b", at): (flaky, "second", ("a", at)) for at in range(300)}
     assert client.get(graph, [("b", at) for at in range(300)], retries=1) == list(range(300))
     assert len(calls) == 301
@@ -106,7 +160,7 @@ def test_steps_are_fused_only_if_their_annotations_are_equal(client: Client, cal
     blocks = da.zeros(1)
     for retries in 1, 1, 2, 2:
         with dask.annotate(retries=retries):
-            blocks = blocks.map_blocks(lambda block: block + 1, meta=blocks._meta)
+            blocks = blocks + 1
     assert client.get(blocks.dask, blocks.__dask_keys__()) == [4]
     assert len(calls) == 3
 
