@@ -23,6 +23,7 @@ from starling._core.lazy_exports import lazy_exports
 from starling._core.task import Task
 from starling._dask_compat import graphs
 from starling._dask_compat.array_layers import find_arrays, find_arrays_of
+from starling._dask_hooks.memory_stores import refuse_postponed_writes
 from starling._diagnostics import versions
 from starling._frames import hooks as frame_hooks
 from starling._graph import repetition
@@ -196,6 +197,7 @@ def _submit_lowered(
 ) -> dict[Any, Future]:
     """Submits the tasks that the keys need, and returns their futures. For `keeps_futures`, see :class:`TaskGraph`."""
     options, wanted = with_annotations(options), dict.fromkeys(flatten([lowered.keys]))
+    refuse_postponed_writes(lowered.graph)
     client._check_task_timeout(options.get("task_timeout") or lowered.annotations.get("task_timeout") or None)
     # After fusion, the keys no longer show whether the user named a layer.
     has_named_layer = not all(map(has_token, lowered.layer_names))

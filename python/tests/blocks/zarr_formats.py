@@ -1,6 +1,7 @@
 """Zarr's shards, filters and codecs, parts of chunks, and writers. `check` in this folder provides the packages."""
 
 import itertools
+import tracemalloc
 
 import dask
 import dask.array as da
@@ -130,6 +131,22 @@ def test_of_a_remote_shard_only_the_index_and_the_needed_chunks_are_fetched(tmp_
     assert sizes == {8 * 16, 3 * 800}
 
 
+@pytest.mark.parametrize("index_location", ["start", "end"])
+def test_reading_a_chunk_allocates_nothing_of_the_size_of_its_shard(tmp_path, index_location):
+    values = np.arange(64 * 16384.0).reshape(64, -1)
+    shards = {"shape": values.shape, "index_location": index_location}
+    array = zarr.create_array(tmp_path, data=values, chunks=(1, 16384), shards=shards, compressors=None)
+    tracemalloc.start()
+    try:
+        block, reasons = read(da.core.getter, array, (slice(37, 38), slice(None)))
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    np.testing.assert_array_equal(block, values[37:38])
+    assert not reasons
+    assert peak_bytes < values.nbytes / 4
+
+
 @pytest.mark.parametrize("position", [900, -9], ids=["chunk", "index"])
 def test_a_damaged_shard_raises_zarr_pythons_error(tmp_path, position):
     array = zarr.create_array(tmp_path, data=np.ones(200), chunks=(100,), shards=(200,), compressors=Crc32cCodec())
@@ -167,6 +184,19 @@ def test_a_write_with_gzip_stores_its_chunks_under_the_lock(tmp_path, monkeypatc
         compute(da.store(da.ones(8, chunks=4), target, lock=lock, compute=False))
     assert (counts["write"], were_locked, lock.locked()) == (2, [True] * 4, False)
     assert (target[:] == 1).all()
+
+
+@pytest.mark.parametrize("chunks", [2, 4])
+def test_a_postponed_write_into_the_clients_memory_is_refused_on_the_cluster(client, chunks):
+    ones = da.ones(4, chunks=chunks)
+    in_memory = zarr.zeros(4, chunks=2)
+    for target in (zarr.storage.MemoryStore(), {}, in_memory):
+        write = ones.to_zarr(target, compute=False)
+        for submit in (client.compute, client.persist, lambda write: dask.compute([write], ones, scheduler=client)):
+            with pytest.raises(RuntimeError, match="this process's memory"):
+                submit(write)
+        write.compute(scheduler="sync")
+    assert da.from_zarr(in_memory).sum().compute(scheduler=client) == 4
 
 
 def test_a_write_into_the_clients_memory_is_refused(client, tmp_path):
