@@ -183,6 +183,47 @@ def test_a_database_that_has_lost_the_rows_of_finished_tasks_stops_the_run(
         job.run(function, [1, 2])
 
 
+RESETS = [
+    "DROP TABLE results; CREATE TABLE results (item PRIMARY KEY, value); INSERT INTO results VALUES (1, 0), (2, 0)",
+    "UPDATE Results SET value = 0",
+    "DELETE FROM results WHERE item = 1; INSERT INTO results VALUES (1, 0)",
+    "INSERT OR REPLACE INTO results VALUES (1, 0)",
+    "INSERT INTO results VALUES (1, 0) ON CONFLICT (item) DO UPDATE SET value = 0",
+    "ALTER TABLE results RENAME TO old; CREATE TABLE results (item PRIMARY KEY, value)",
+]
+ADDITIONS = [
+    "SELECT * FROM results",
+    "CREATE TABLE IF NOT EXISTS results (item, value); INSERT OR IGNORE INTO results VALUES (1, 0), (3, 0)",
+    "CREATE TABLE other (x); CREATE INDEX by_value ON results (value); ALTER TABLE results ADD COLUMN note",
+    "UPDATE runs SET number = number + 1; INSERT INTO results VALUES (3, 0); REPLACE INTO runs VALUES (7)",
+]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("statements", RESETS + ADDITIONS)
+def test_a_script_that_resets_a_table_of_finished_tasks_stops_the_run(job: Job, statements: str) -> None:
+    def resume(**options: Any) -> None:
+        with Client(job.cluster, resume=job.folder / "journal", **options) as client:
+            with contextlib.closing(sqlite3.connect(job.folder / "db")) as database:
+                database.executescript(statements)
+            client.submit(job.wrap(function), 1).result()
+
+    update = "db = connect(folder + b'/db'); db.execute('UPDATE results SET value = 9 WHERE item = ?', [item])"
+    function = by_value(f"from sqlite3 import connect\ndef f(): {update}; db.commit(); db.close()")
+    with contextlib.closing(sqlite3.connect(job.folder / "db")) as database:
+        database.executescript(
+            "CREATE TABLE results (item PRIMARY KEY, value); INSERT INTO results VALUES (1, 0), (2, 0);"
+            "CREATE TABLE runs (number); INSERT INTO runs VALUES (1)"
+        )
+    assert job.run(function, [1, 2])[1] == 2
+    if statements in RESETS:
+        with pytest.raises(ResumeError, match="dropped, updated or deleted from the table results of"):
+            resume()
+        statements = "UPDATE results SET value = 0"
+    resume(resume_anyway=statements not in ADDITIONS)
+    assert (job.folder / "log").stat().st_size == 2
+
+
 def test_another_working_directory_is_refused_unless_the_job_has_moved(
     job: Job, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import urllib.parse
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from starling._resume.effects.job_effects import databases_of
 from starling._resume.journal.executions import Execution
-from starling._resume.observing import stamps
+from starling._resume.observing import sqlite_tables, stamps
 from starling._resume.observing.observer import Unobserved
 from starling._resume.summary import announce, enumerate_files
 from starling.errors import ResumeError
@@ -29,11 +30,13 @@ class _Count(NamedTuple):
 
 class Databases:
     def __init__(self, job: JournalRun) -> None:
+        self._job = job
         recorded: dict[str, set[str]] = {}
         for execution in job.contents.executions.values():
             if execution.is_reusable:
                 for path in databases_of(execution):
                     recorded.setdefault(path, set()).add(execution.inputs[stamps.DATABASE + path])
+        sqlite_tables.traced_paths.update(map(os.path.realpath, recorded))
         self._counts: dict[str, _Count] = {}
         self._unchecked = {path: self._count_rows(path) for path in recorded}
         """The rows that each had when the run began."""
@@ -55,6 +58,24 @@ class Databases:
 
     def check_skipping(self, execution: Execution) -> None:
         """Raises `ResumeError` if the rows of a task that is to be skipped may be lost."""
+        self._check_rows(execution)
+        if self._job.script.reset_tables:
+            self._check_tables(execution)
+
+    def _check_tables(self, execution: Execution) -> None:
+        for path in databases_of(execution):
+            tables = set(self._job.script.reset_tables.get(os.path.realpath(path), ()))
+            # Without a record, the task may have written to any table.
+            tables.intersection_update(execution.changed_tables.get(path, tables))
+            if tables:
+                raise ResumeError(
+                    f"the script has dropped, updated or deleted from the table {min(tables)} of "
+                    f"{enumerate_files([path])}, to which tasks of an earlier run have written, and they would be "
+                    "skipped: use --start-over (start_over=True), and keep the rows in a resumed run, which "
+                    "client.is_resuming tells; if their rows are intact, use --resume-anyway (resume_anyway=True)"
+                )
+
+    def _check_rows(self, execution: Execution) -> None:
         if self._unchecked:
             for path in self._unchecked.keys() & databases_of(execution):
                 name, rows = enumerate_files([path]), self._count_rows(path)

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from starling._code.name_uses import nested_code
 from starling._resume.observing.callers import is_users_file, is_users_module
+from starling._resume.observing.sqlite_tables import Connect
 
 _CONSTANTS: Final = frozenset((type(None), bool, int, float, complex, str, bytes, range, type(...)))
 _CONSTANT_MODULES: Final = ("datetime", "decimal", "fractions", "logging", "pathlib", "re")
@@ -24,7 +25,7 @@ _REFLECTION: Final = frozenset(("__dict__", "__import__", "eval", "exec", "globa
 def may_keep_state(value: Any, seen: set[int] | None = None) -> bool:
     """False for constants, for the code of libraries, and for functions that use only these and store nothing."""
     kind, seen = type(value), seen or set()
-    if kind in _CONSTANTS or id(value) in seen:
+    if kind in _CONSTANTS or kind is Connect or id(value) in seen:
         return False
     seen.add(id(value))
     if kind is tuple or kind is frozenset:

@@ -19,7 +19,7 @@ from starling.errors import ResumeError
 _REMOVAL_ATTEMPTS: Final = 3
 """Workers may still add files while a job's folder is being removed."""
 _OF_EXECUTION: Final = frozenset(
-    (Kind.BEGINNING, Kind.CHANGE, Kind.SPAN, Kind.SNAPSHOT, Kind.DATABASE, Kind.FAILURE, Kind.EXECUTION)
+    (Kind.BEGINNING, Kind.CHANGE, Kind.SPAN, Kind.SNAPSHOT, Kind.DATABASE, Kind.TABLES, Kind.FAILURE, Kind.EXECUTION)
 )
 _LINEAGE: Final = struct.Struct(f"{records.KEY_BYTES}s{records.KEY_BYTES}s")
 
@@ -206,6 +206,9 @@ class _Reader:
         elif kind == Kind.DATABASE:
             path, found = fields
             execution.opened_databases[path] = found
+        elif kind == Kind.TABLES:
+            path, tables = fields
+            execution.changed_tables[path] = tables
         elif kind == Kind.FAILURE:
             execution.has_failed = True
         elif kind == Kind.EXECUTION:

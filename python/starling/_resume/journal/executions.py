@@ -128,6 +128,8 @@ class Execution:
     """The name of the user's outermost function, if that is known."""
     opened_databases: dict[str, dict[str, str]] = dataclasses.field(default_factory=dict)
     """What `stamps.of_database` has returned when it opened each."""
+    changed_tables: dict[str, list[str]] = dataclasses.field(default_factory=dict)
+    """In lower case, for each database in which they are known. Starling 0.3 has recorded none."""
 
     @property
     def is_finished(self) -> bool:

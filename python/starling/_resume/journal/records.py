@@ -75,6 +75,8 @@ class Kind(enum.IntEnum):
     END_OF_RUN = 19
     DATABASE = 20
     """An execution opens a database of SQLite, to which it may commit before it is killed."""
+    TABLES = 21
+    """The tables that an execution has changed in such a database."""
 
 
 def digest(data: bytes) -> bytes:

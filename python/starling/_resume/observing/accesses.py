@@ -70,6 +70,7 @@ class Accesses:
         self._appended: dict[str, Appender] = {}
         self._named: dict[str, tuple[str, bool]] = {}
         self._databases: dict[str, tuple[Caller, dict[str, str]]] = {}
+        self._tables: dict[str, set[str]] = {}
         self._change_count = self._snapshot_count = 0
         self._has_subprocess = False
 
@@ -283,6 +284,9 @@ class Accesses:
             if caller.function is not None:
                 self._recorder.log(Kind.DATABASE, self.id, encode_json([path, found]))
 
+    def change_table(self, caller: Caller, path: str, table: str, keeps_rows: bool) -> None:
+        self._tables.setdefault(path, set()).add(table)
+
     def escape(self, caller: Caller, means: str) -> None:
         """The task uses a subprocess or a connection."""
         self._has_subprocess |= means == SUBPROCESS
@@ -335,6 +339,8 @@ class Accesses:
             else:
                 self._inputs[stamps.DATABASE + path] = stamps.status(path)
                 self._begin(caller)
+                if path in self._tables:
+                    self._recorder.log(Kind.TABLES, self.id, encode_json([path, sorted(self._tables[path])]))
                 self.has_updates = True
                 self.escape(caller, f"the database {path}")
         for path, (before, is_argument) in self._named.items():

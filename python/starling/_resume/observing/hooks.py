@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Any, Final, cast
 
 from starling._resume.journal.executions import Operation
-from starling._resume.observing import libraries, observer, open_files, stamps
+from starling._resume.observing import libraries, observer, open_files, sqlite_tables, stamps
 from starling._resume.observing.accesses import CONNECTION, SUBPROCESS
 from starling._resume.observing.callers import SCRIPT_MODULES, Origin, is_users_file, is_users_module, origin_of
 from starling._resume.observing.observer import observing, report_path, resolve, this_thread
@@ -61,6 +61,7 @@ def install() -> None:
     environment.__getitem__ = _observe_variables(environment.__getitem__)
     sys.meta_path.append(_MissingModules())
     libraries.install()
+    sqlite_tables.install()
     os.register_at_fork(after_in_child=_stop_in_child)
 
 
@@ -161,8 +162,8 @@ def _load_library(frame: types.FrameType, path: Any) -> None:
 
 
 def _open_database(frame: types.FrameType, name: Any) -> None:
-    if (name := os.fsdecode(name).removeprefix("file:").partition("?")[0]) not in ("", ":memory:"):
-        _change("open_database", frame, name)
+    if (path := sqlite_tables.path_of(name)) is not None:
+        observer.report(frame, "open_database", path)
 
 
 def _set_variable(frame: types.FrameType, name: Any, *_: Any) -> None:

@@ -45,6 +45,8 @@ class ScriptFiles:
         self._is_old: dict[str, bool] = {}
         self._unwarned: set[str] = set()
         self._renamed_from: dict[str, str] = {}
+        self.reset_tables: dict[str, set[str]] = {}
+        """The tables that this run has dropped, updated or deleted from, by the real path of their database."""
 
     def __call__(self, caller: Caller, action: str, name: str, *details: object) -> None:
         if self._job.has_client:
@@ -59,6 +61,10 @@ class ScriptFiles:
             self._note_write(name, is_edit=action == "write" and (name in self._read or Operation.UPDATE in details))
         elif action in ("append", "append_natively") and name in self._appended:
             self._note_lines(name, details[0])
+        elif action == "change_table":
+            table, keeps_rows = details
+            if not keeps_rows:
+                self.reset_tables.setdefault(os.path.realpath(name), set()).add(str(table))
         if action == "move" and len(self._renamed_from) < _PATHS_MAX:
             self._renamed_from[str(details[0])] = name
             self._note_write(str(details[0]), is_edit=details[0] in self._read)

@@ -1,0 +1,112 @@
+"""Reports which tables of SQLite a connection changes, as the action `change_table`.
+
+SQLite asks a connection's authorizer about each table while it compiles a statement. The audit event of a new
+connection comes too early to set one, so `connect` is wrapped. A program's own authorizer replaces ours.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import re
+import sys
+import types
+from collections.abc import Callable
+from typing import Any, Final
+
+from starling._dask_compat import import_hooks
+from starling._resume.observing import observer
+from starling._resume.observing.observer import observing, resolve
+
+# SQLite's codes for authorizers. Python may be built without the module that has them.
+_OK: Final = 0
+_DELETE: Final = 9
+_DROP_TABLE: Final = 11
+_INSERT: Final = 18
+_UPDATE: Final = 23
+_ALTER_TABLE: Final = 26
+
+_REPLACES: Final = re.compile(r"\s*(?:insert\s+or\s+)?replace\s+into\s([^(]*)", re.IGNORECASE)
+_ALTERS: Final = re.compile(r"\s*alter\s+table\s(.*?)\s(rename|drop|add)\s", re.IGNORECASE | re.DOTALL)
+
+traced_paths: Final[set[str]] = set()
+"""The real paths of the databases of finished tasks. Tracing costs a call for each row, and only these need it."""
+
+
+def install() -> None:
+    import_hooks.after_import("sqlite3", _wrap_connect)
+
+
+def path_of(name: Any) -> str | None:
+    """Takes the first argument of `connect`. `None` for a database without a file."""
+    name = os.fsdecode(name).removeprefix("file:").partition("?")[0]
+    return None if name in ("", ":memory:") else resolve(name)
+
+
+@functools.cache
+def _wrap_connect(module: Any) -> None:
+    native: Any = sys.modules["_sqlite3"]
+    module.connect = module.dbapi2.connect = native.connect = Connect(module.connect)
+
+
+class Connect:
+    """It has the pickle of the built-in function, and like that does not become a method in a class."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self._function = function
+        vars(self).update(__module__=function.__module__, __name__="connect", __doc__=function.__doc__)
+
+    def __reduce__(self) -> str:
+        return "connect"
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        connection = self._function(*args, **kwargs)
+        observing(_watch, connection, args[0] if args else kwargs["database"])
+        return connection
+
+
+def _watch(_: types.FrameType, connection: Any, name: Any) -> None:
+    path = path_of(name)
+    library = sys.modules["sqlite3"]
+    if path is None or not isinstance(connection, library.Connection):
+        return
+    watcher = _Watcher(path)
+    try:
+        library.Connection.set_authorizer(connection, watcher.authorize)
+        if os.path.realpath(path) in traced_paths:
+            library.Connection.set_trace_callback(connection, watcher.trace)
+    except library.Error:
+        # The program's subclass has not opened it yet.
+        return
+
+
+class _Watcher:
+    """That of one connection."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._undecided: set[str] = set()
+        """The tables for which only a statement's text shows whether it keeps their rows."""
+
+    def authorize(self, action: int, first: str, second: str, database: str | None, _trigger: str | None) -> int:
+        if action not in (_DELETE, _DROP_TABLE, _INSERT, _UPDATE, _ALTER_TABLE):
+            return _OK
+        schema, table = (first, second.lower()) if action == _ALTER_TABLE else (database, first.lower())
+        if schema == "main" and not table.startswith("sqlite_"):
+            keeps_rows = action in (_INSERT, _ALTER_TABLE)
+            if keeps_rows:
+                self._undecided.add(table)
+            observing(self._report, table, keeps_rows)
+        return _OK
+
+    def trace(self, statement: str) -> None:
+        match = _REPLACES.match(statement) or _ALTERS.match(statement)
+        if match is None or (match.re is _ALTERS and match[2].lower() == "add"):
+            return
+        for table in list(self._undecided):
+            if re.match(rf"\W*(main\W+)?{re.escape(table)}(?!\w)", match[1], re.IGNORECASE):
+                self._undecided.remove(table)
+                observing(self._report, table, False)
+
+    def _report(self, frame: types.FrameType, table: str, keeps_rows: bool) -> None:
+        observer.report(frame, "change_table", self._path, table, keeps_rows)
