@@ -15,8 +15,15 @@ from sandbox import NODE, RELEASES, Sandbox
 RUST_PROGRAM = Path(os.environ["STARLING_RELEASED_PROGRAM"]).absolute()
 ENTITIES_PROGRAM = RUST_PROGRAM.with_name("released-entities")
 POSTS_PROGRAM = RUST_PROGRAM.with_name("released-posts")
-RECORDED_EVENTS = {"77dde4c": 159, "1affdf4": 2698, "c9d0f61": 912, "03682169": 1343, "69cb59c6": 1476}
-PYTHON_RELEASES = ["1affdf4", "c9d0f61", "03682169", "69cb59c6"]
+RECORDED_EVENTS = {
+    "77dde4c": 159,
+    "1affdf4": 2698,
+    "c9d0f61": 912,
+    "03682169": 1343,
+    "69cb59c6": 1476,
+    "be054e7b": 1343,
+}
+PYTHON_RELEASES = ["1affdf4", "c9d0f61", "03682169", "69cb59c6", "be054e7b"]
 """The oldest comes first. A release's program ran after those of all earlier releases, on the same cluster."""
 
 
@@ -64,8 +71,9 @@ def test_the_program_with_entities_runs(sandbox: Sandbox) -> None:
     assert sandbox.run(ENTITIES_PROGRAM, "check", address) == "all is there\n"
 
 
-def test_stored_entities_reminders_and_snapshots_open(sandbox: Sandbox) -> None:
-    sandbox.run("tar", "--extract", "--file", RELEASES / "03682169/entities-data.tar.xz")
+@pytest.mark.parametrize("release", ["03682169", "be054e7b"])
+def test_stored_entities_reminders_and_snapshots_open(sandbox: Sandbox, release: str) -> None:
+    sandbox.run("tar", "--extract", "--file", RELEASES / release / "entities-data.tar.xz")
     assert sandbox.run(ENTITIES_PROGRAM, "check", start_voters(sandbox)) == "all is there\n"
 
 
@@ -95,15 +103,16 @@ def test_the_program_with_posts_runs(sandbox: Sandbox) -> None:
     assert sandbox.run(POSTS_PROGRAM, "check", address) == "all is there\n"
 
 
-def test_stored_posts_and_dead_letters_are_delivered(sandbox: Sandbox) -> None:
-    sandbox.run("tar", "--extract", "--file", RELEASES / "69cb59c6/posts-data.tar.xz")
+@pytest.mark.parametrize("release", ["69cb59c6", "be054e7b"])
+def test_stored_posts_and_dead_letters_are_delivered(sandbox: Sandbox, release: str) -> None:
+    sandbox.run("tar", "--extract", "--file", RELEASES / release / "posts-data.tar.xz")
     assert sandbox.run(POSTS_PROGRAM, "check", start_voters(sandbox, POSTS_PROGRAM)) == "all is there\n"
 
 
-@pytest.mark.parametrize("directories", ["a", "abc"])
-def test_a_stored_backup_is_restored(sandbox: Sandbox, directories: str) -> None:
+@pytest.mark.parametrize(("release", "directories"), [("69cb59c6", "a"), ("69cb59c6", "abc"), ("be054e7b", "abc")])
+def test_a_stored_backup_is_restored(sandbox: Sandbox, release: str, directories: str) -> None:
     for name in directories:
-        sandbox.run(NODE, "entities", "restore", RELEASES / "69cb59c6/entities.backup", "--data-dir", name)
+        sandbox.run(NODE, "entities", "restore", RELEASES / release / "entities.backup", "--data-dir", name)
     assert sandbox.run(POSTS_PROGRAM, "check", start_voters(sandbox, POSTS_PROGRAM)) == "all is there\n"
 
 
@@ -143,11 +152,12 @@ def test_what_the_python_programs_stored_opens(sandbox: Sandbox, release: str) -
         pytest.skip("stored-pickles: only Python 3.11 can compute the stored data set again; all else has opened")
 
 
-def test_stored_programs_of_fast_blocks_run(sandbox: Sandbox) -> None:
+@pytest.mark.parametrize("release", ["69cb59c6", "be054e7b"])
+def test_stored_programs_of_fast_blocks_run(sandbox: Sandbox, release: str) -> None:
     if sys.version_info[:2] != (3, 11):
         pytest.skip("stored-pickles: only Python 3.11 can compute the stored data sets again")
-    address = start_python_cluster(sandbox, RELEASES / "69cb59c6/blocks-data")
-    sandbox.run(sys.executable, RELEASES / "69cb59c6/blocks.py", "check", address)
+    address = start_python_cluster(sandbox, RELEASES / release / "blocks-data")
+    sandbox.run(sys.executable, RELEASES / release / "blocks.py", "check", address)
 
 
 @pytest.mark.parametrize("program", sorted(RELEASES.glob("*/program.sh")), ids=lambda path: path.parent.name)
