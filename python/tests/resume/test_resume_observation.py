@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import functools
+import inspect
 import json
 import os
 import signal
@@ -222,6 +223,16 @@ def test_a_script_that_resets_a_table_of_finished_tasks_stops_the_run(job: Job, 
         statements = "UPDATE results SET value = 0"
     resume(resume_anyway=statements not in ADDITIONS)
     assert (job.folder / "log").stat().st_size == 2
+
+
+def test_connect_is_the_same_function_before_and_after_the_journal_opens(job: Job) -> None:
+    function = by_value("connect = None\ndef f(): return connect(':memory:').execute('SELECT 7').fetchone()")
+    job.run(by_value("def f(): pass"), finish=True)
+    function.__globals__["connect"] = inspect.unwrap(sqlite3.connect)
+    assert inspect.isbuiltin(function.__globals__["connect"])
+    assert job.run(function) == ([(7,)], 1)
+    function.__globals__["connect"] = sqlite3.connect
+    assert job.run(function, [0, 1]) == ([(7,), (7,)], 1)
 
 
 def test_another_working_directory_is_refused_unless_the_job_has_moved(

@@ -28,6 +28,7 @@ from starling._resume.fingerprints.rules import NotResumableError
 from starling._resume.fingerprints.statefulness import may_keep_state
 from starling._resume.journal.records import KEY_BYTES, digest
 from starling._resume.observing.callers import SCRIPT_MODULES, is_users_file, is_users_module
+from starling._resume.observing.sqlite_tables import Connect
 
 if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
@@ -259,6 +260,10 @@ class Hasher:
         self._note_user_code(value)
         return digest(self.encode(("cached", value.__wrapped__), facts))
 
+    def _hash_connect(self, value: Connect, facts: Facts) -> bytes:
+        """A script has the wrapper or the built-in function, depending on when it has imported that."""
+        return self._hash(value.function, facts)
+
     def _hash_name(self, value: Any, facts: Facts) -> bytes:
         """For an imported function or class. The manifest covers its code."""
         facts.obstacle = rules.OBSTACLES.get(name_of(value))
@@ -342,6 +347,7 @@ _EXACT_METHODS: Final[dict[type, _Method]] = {
     frozenset: Hasher._hash_set,
     bytes: Hasher._hash_buffers,
     functools.partial: Hasher._hash_partial,
+    Connect: Hasher._hash_connect,
 }
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import os
+import pkgutil
 import re
 import sys
 import types
@@ -45,22 +46,25 @@ def path_of(name: Any) -> str | None:
 
 @functools.cache
 def _wrap_connect(module: Any) -> None:
-    native: Any = sys.modules["_sqlite3"]
-    module.connect = module.dbapi2.connect = native.connect = Connect(module.connect)
+    module.connect = module.dbapi2.connect = Connect(module.connect)
+    # Pickles name the built-in function by this module. A script may have imported that, and must be able to send it.
+    if observer.is_in_worker_process():
+        native: Any = sys.modules["_sqlite3"]
+        native.connect = module.connect
 
 
 class Connect:
-    """It has the pickle of the built-in function, and like that does not become a method in a class."""
+    """Like the built-in function, it is pickled by its name, and does not become a method in a class."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
-        self._function = function
-        vars(self).update(__module__=function.__module__, __name__="connect", __doc__=function.__doc__)
+        functools.update_wrapper(self, function, updated=())
+        self.function = function
 
-    def __reduce__(self) -> str:
-        return "connect"
+    def __reduce__(self) -> tuple[object, ...]:
+        return pkgutil.resolve_name, ("sqlite3:connect",)
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        connection = self._function(*args, **kwargs)
+        connection = self.function(*args, **kwargs)
         observing(_watch, connection, args[0] if args else kwargs["database"])
         return connection
 
