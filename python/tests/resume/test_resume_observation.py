@@ -225,6 +225,39 @@ def test_a_script_that_resets_a_table_of_finished_tasks_stops_the_run(job: Job, 
     assert (job.folder / "log").stat().st_size == 2
 
 
+SHARED_CONNECTION = """
+import sqlite3, sys, threading
+from starling._resume.observing import hooks, observer
+
+def query(thread):
+    for number in range(1000):
+        database.execute(f"SELECT {thread}, {number}, ?", [number]).fetchall()
+
+hooks.install()
+observer.scripts.append(lambda *access: None)
+database = sqlite3.connect(sys.argv[1], check_same_thread=False)
+for thread in range(4):
+    threading.Thread(target=query, args=[thread]).start()
+"""
+
+
+def test_threads_can_share_a_connection(tmp_path: Path) -> None:
+    subprocess.run([sys.executable, "-c", SHARED_CONNECTION, tmp_path / "db"], check=True, timeout=60)
+
+
+def test_a_reset_through_sqlalchemy_stops_the_run(job: Job) -> None:
+    engine = pytest.importorskip("sqlalchemy").create_engine(f"sqlite:///{job.folder}/db")
+    insert = "db = sqlite3.connect(folder + b'/db'); db.executescript('CREATE TABLE t AS SELECT 1 AS x'); db.close()"
+    function = by_value(f"import sqlite3\ndef f(): {insert}")
+    job.run(function)
+    with Client(job.cluster, resume=job.folder / "journal") as client:
+        with engine.begin() as connection:
+            connection.exec_driver_sql("UPDATE t SET x = 0")
+        engine.dispose()
+        with pytest.raises(ResumeError, match="from the table t of"):
+            client.submit(job.wrap(function), 0).result()
+
+
 def test_connect_is_the_same_function_before_and_after_the_journal_opens(job: Job) -> None:
     function = by_value("connect = None\ndef f(): return connect(':memory:').execute('SELECT 7').fetchone()")
     job.run(by_value("def f(): pass"), finish=True)

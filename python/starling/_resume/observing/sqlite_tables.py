@@ -2,6 +2,9 @@
 
 SQLite asks a connection's authorizer about each table while it compiles a statement. The audit event of a new
 connection comes too early to set one, so `connect` is wrapped. A program's own authorizer replaces ours.
+
+A connection that threads may share gets no callbacks. SQLite calls those with the connection's mutex held, and Python
+holds the GIL while it waits for that mutex, so two threads would deadlock.
 """
 
 from __future__ import annotations
@@ -26,6 +29,9 @@ _DROP_TABLE: Final = 11
 _INSERT: Final = 18
 _UPDATE: Final = 23
 _ALTER_TABLE: Final = 26
+
+_PARAMETERS: Final = ("database", "timeout", "detect_types", "isolation_level", "check_same_thread")
+_EXCLUSIVE_POOLS: Final = ("NullPool", "QueuePool")
 
 _REPLACES: Final = re.compile(r"\s*(?:insert\s+or\s+)?replace\s+into\s([^(]*)", re.IGNORECASE)
 _ALTERS: Final = re.compile(r"\s*alter\s+table\s(.*?)\s(rename|drop|add)\s", re.IGNORECASE | re.DOTALL)
@@ -65,11 +71,23 @@ class Connect:
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         connection = self.function(*args, **kwargs)
-        observing(_watch, connection, args[0] if args else kwargs["database"])
+        arguments = dict(zip(_PARAMETERS, args, strict=False)) | kwargs
+        observing(_watch, connection, arguments.get("database"), arguments.get("check_same_thread", True))
         return connection
 
 
-def _watch(_: types.FrameType, connection: Any, name: Any) -> None:
+def _is_for_exclusive_pool(frame: types.FrameType | None) -> bool:
+    """True if SQLAlchemy opens the connection for a pool that lends it to one thread at a time."""
+    while frame is not None:
+        if frame.f_globals.get("__name__") == "sqlalchemy.pool.base" and "pool" in frame.f_locals:
+            return type(frame.f_locals["pool"]).__name__ in _EXCLUSIVE_POOLS
+        frame = frame.f_back
+    return False
+
+
+def _watch(frame: types.FrameType, connection: Any, name: Any, has_one_thread: object) -> None:
+    if not (has_one_thread or _is_for_exclusive_pool(frame)):
+        return
     path = path_of(name)
     library = sys.modules["sqlite3"]
     if path is None or not isinstance(connection, library.Connection):
