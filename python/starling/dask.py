@@ -85,7 +85,7 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
 def _get(client: Client, dsk: Any, keys: Any, sync: bool, options: Mapping[str, Any]) -> Any:
     notice = PlanningNotice(find_arrays(dsk))
     with paused_gc(), notice.watch():
-        lowered = graphs.lower(dsk, keys, _has_retries(options))
+        lowered = graphs.lower(dsk, keys, _lowers_for_retries(client, options))
     lowered = lowered._replace(keys=[lowered.keys, repetition.appending_keys(lowered.graph)])
     staging = Staging.BLOCKING if sync else Staging.NONE
     futures = graphs.map_keys(
@@ -177,14 +177,16 @@ def _submit_together(
     notice = PlanningNotice(find_arrays_of(values[position] for position in positions))
     with paused_gc(), notice.watch():
         chosen = [values[position] for position in positions]
-        lowered, collections = graphs.lower_collections(chosen, optimize_graph, finalize, _has_retries(options))
+        has_retries = _lowers_for_retries(client, options)
+        lowered, collections = graphs.lower_collections(chosen, optimize_graph, finalize, has_retries)
     futures = _submit_lowered(client, lowered, options, keeps_futures=True, staging=Staging.DEFERRED, notice=notice)
     copies = ({key: Future(futures[key]._task, client, futures[key].key) for key in keys} for keys in lowered.keys)
     return list(zip(positions, collections, copies, strict=True))
 
 
-def _has_retries(options: Mapping[str, Any]) -> bool:
-    return bool(with_annotations(options).get("retries"))
+def _lowers_for_retries(client: Client, options: Mapping[str, Any]) -> bool:
+    """A run that adds `retries` must still find the results that a journal has from earlier runs."""
+    return bool(with_annotations(options).get("retries")) and client._journal().allows_lowering_by_options
 
 
 def _submit_lowered(

@@ -22,6 +22,8 @@ class JournalHooks:
     """False if futures need the fingerprints of their tasks at once."""
     allows_engine_writes = True
     """False if files must be recorded, which only tasks do."""
+    allows_lowering_by_options = True
+    """False if the tasks must not depend on options such as `retries`, since their fingerprints would too."""
     annotations: tuple[str, ...] = ()
     """The annotations that Dask's optimizer must not drop."""
 

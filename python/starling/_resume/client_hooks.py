@@ -29,7 +29,7 @@ _ENGINE_PACKAGES: Final = ("starling._frames", "starling._sql")
 class ClientHooks(JournalHooks):
     """The methods that need Dask import it when they are called."""
 
-    allows_deferral = allows_engine_writes = False
+    allows_deferral = allows_engine_writes = allows_lowering_by_options = False
     annotations = ("resume",)
 
     def __init__(self, job: JournalRun, session: Session) -> None:

@@ -105,6 +105,17 @@ def test_only_new_and_changed_futures_run_again(run: Runs, capsys: pytest.Captur
     assert "starling: resumed 4 of 5 tasks" in capsys.readouterr().err
 
 
+def test_a_run_with_retries_resumes_the_frames_of_one_without(run: Runs) -> None:
+    def program(client: Client, retries: int) -> Any:
+        rows = dd.from_pandas(pd.DataFrame({"v": range(4)}), 2)
+        for step in range(2):
+            rows = rows.map_partitions(run.work, step, meta=rows._meta)
+        return client.gather(client.compute([rows, rows.v.sum()], retries=retries))[1]
+
+    assert (run(functools.partial(program, retries=0)), run.calls) == (6, 4)
+    assert (run(functools.partial(program, retries=1)), run.calls) == (6, 0)
+
+
 def test_a_function_with_very_many_files_depends_on_those_that_it_reads(run: Runs, tmp_path: Path) -> None:
     work, files = run.work, tuple(str(tmp_path / f"{number}.txt") for number in range(501))
     for file in files:
