@@ -85,9 +85,10 @@ def graph_of(*nodes: Any, wanted: list[Any], **fields: Any) -> TaskGraph:
     return TaskGraph({node.key: node for node in nodes}, wanted, **fields)
 
 
-def chain_of_blocks(**fields: Any) -> TaskGraph:
+def chain_of_blocks(function: Any = operator.neg, **fields: Any) -> TaskGraph:
     a, b, c = BLOCKS
-    return graph_of(task(a), task(b, a), task(c, b), wanted=[c], **{"order": BLOCKS, "outputs": {c}, **fields})
+    nodes = task(a), DaskTask(b, function, TaskRef(a)), DaskTask(c, function, TaskRef(b))
+    return graph_of(*nodes, wanted=[c], **{"order": BLOCKS, "outputs": {c}, **fields})
 
 
 def register_task(target: Target, key: Any) -> Any:
@@ -198,6 +199,8 @@ def test_a_cycle_is_refused(target: Target) -> None:
         ({}, [BLOCKS]),
         ({"options": {"retries": 1, "task_timeout": 5}}, [BLOCKS]),
         ({"options": {"retries": 1}, "annotations": {"retries": {BLOCKS[0]: 1, BLOCKS[2]: 2}}}, [BLOCKS[:2]]),
+        ({"function": max}, [BLOCKS]),
+        ({"function": max, "options": {"retries": 1}}, []),
         ({"annotations": {"priority": {BLOCKS[0]: 1}}}, [BLOCKS[1:]]),
         ({"actors": {BLOCKS[2]}}, [BLOCKS[:2]]),
         ({"outputs": set(BLOCKS[1:])}, [BLOCKS[:2]]),
