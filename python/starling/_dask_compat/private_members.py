@@ -101,3 +101,8 @@ def complete_index_engine(index: Any) -> dict[str, Any]:
 def path_in_file_system(fs: Any, path: Any) -> str:
     """The path without its protocol, as a file system of fsspec uses it."""
     return str(fs._strip_protocol(path))
+
+
+def open_rasterio_environment() -> Any:
+    """The GDAL environment of this thread's `rasterio.Env`, or `None`. rasterio must be imported."""
+    return sys.modules["rasterio.env"].local._env

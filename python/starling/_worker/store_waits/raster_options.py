@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from starling._core import task_context
-from starling._dask_compat import import_hooks, patching
+from starling._dask_compat import import_hooks, patching, private_members
 from starling._protocol import main_thread
 
 _PROBE_OPTION: Final = "STARLING_PROBE"
@@ -99,7 +99,7 @@ def _wrap_environment(module: types.ModuleType) -> None:
     if not _threading.was_asked or not all(map(_can_replace, functions)):
         return
     for function in functions:
-        patching.replace_code(function, functools.partial(_change_options, module))
+        patching.replace_code(function, _change_options)
     _is_installed = True
 
 
@@ -107,7 +107,7 @@ def _can_replace(function: object) -> bool:
     return isinstance(function, types.FunctionType) and function.__closure__ is None
 
 
-def _change_options(module: Any, original: Callable[..., object], /, *args: object, **kwargs: object) -> object:
+def _change_options(original: Callable[..., object], /, *args: object, **kwargs: object) -> object:
     thread = main_thread.task_thread()
     is_main = threading.current_thread() is threading.main_thread()
     if not is_main or task_context.is_forked or thread not in task_context.functions_by_thread:
@@ -116,7 +116,7 @@ def _change_options(module: Any, original: Callable[..., object], /, *args: obje
         with _appearing_as(_OTHER_THREAD):
             return original(*args, **kwargs)
     finally:
-        environment = module.local._env
+        environment = private_members.open_rasterio_environment()
         left_open.clear()
         left_open[thread] = {} if environment is None else dict(environment.options)
 
