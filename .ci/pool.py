@@ -145,10 +145,11 @@ def drop_dependents(failed: Step, waiting: Sequence[Step]) -> list[Step]:
     return remaining
 
 
-def find_candidates(waiting: Sequence[Step], deadlines: Mapping[Step, Deadline]) -> list[Step]:
-    """The queue waits until every step of the gate has started."""
-    gate = [step for step in waiting if step not in deadlines]
-    return gate or [step for step in waiting if deadlines[step].allows_start()]
+def find_candidates(waiting: Sequence[Step], running: Sequence[Step], deadlines: Mapping[Step, Deadline]) -> list[Step]:
+    """The queue waits until the gate has ended. Its units would slow the gate, and overtake those that need cargo."""
+    if any(step not in deadlines for step in [*waiting, *running]):
+        return [step for step in waiting if step not in deadlines]
+    return [step for step in waiting if deadlines[step].allows_start()]
 
 
 def stop_at_deadline(late: Sequence[RunningStep], deadlines: Mapping[Step, Deadline]) -> list[Outcome]:
@@ -175,8 +176,10 @@ def run_steps(
     not_passed = {step.name for step in steps}
     try:
         while True:
-            ready = [step for step in find_candidates(waiting, deadlines) if not_passed.isdisjoint(step.needs)]
-            for step in steps_to_start(ready, [each.step for each in running]):
+            running_steps = [each.step for each in running]
+            candidates = find_candidates(waiting, running_steps, deadlines)
+            ready = [step for step in candidates if not_passed.isdisjoint(step.needs)]
+            for step in steps_to_start(ready, running_steps):
                 waiting.remove(step)
                 running.append(RunningStep(step))
             if not running:

@@ -188,7 +188,7 @@ def test_the_gate_runs_whole_after_the_deadline(records, run_ci):
 def test_the_queue_waits_for_the_gate_but_not_for_what_a_failure_has_blocked(records, run_ci, tmp_path):
     gate = [
         Step("gate", "", f"sleep 1; touch {tmp_path}/built"),
-        Step("failing", "", "false", needs=("gate",)),
+        Step("failing", "", "false"),
         Step("blocked", "", "true", needs=("failing",)),
         Step("blocked-too", "", "true", needs=("blocked",)),
     ]
