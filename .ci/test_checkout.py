@@ -101,6 +101,14 @@ def test_a_release_or_the_bound_starts_from_nothing(folder, options, variables):
     assert Path("target/logs/a.log").exists()
 
 
+def test_the_bound_counts_only_what_would_stay(folder):
+    assert update(folder).returncode == 0
+    create(folder / "target", "debug/deps/node-1")
+    (folder / "target/image").write_bytes(os.urandom(3_000_000))
+    assert update(folder, STARLING_CACHE_GB="0.001").returncode == 0
+    assert (folder / "target/debug/deps/node-1").exists()
+
+
 def test_a_folder_with_other_files_is_refused(folder):
     create(folder, "mine")
     assert "its files would be deleted" in update(folder).stderr

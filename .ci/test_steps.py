@@ -10,7 +10,8 @@ import times
 from inputs import is_input, is_own, matches
 from planning import WITHOUT_RUST
 from pool import ROOT
-from steps import GATE, OPTIONAL, RELEASE
+from records import Records
+from steps import GATE, OPTIONAL, TEST_BUILD
 from units import list_steps, list_units
 
 BUSY_CORES = 1.9
@@ -21,9 +22,10 @@ def git(*arguments):
     return subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, text=True).stdout
 
 
-def test_each_step_of_ci_has_a_recorded_time():
+def test_each_step_that_is_listed_by_hand_has_a_recorded_time():
+    """A folder or a package that is discovered gets a default until it has one."""
     recorded = times.read(times.COMMITTED)
-    missing = [step.name for step in list_steps() if step not in RELEASE and step.name not in recorded]
+    missing = [step.name for step in [*GATE, TEST_BUILD, *OPTIONAL] if step.name not in recorded]
     assert missing == [], "use ./test --record"
 
 
@@ -33,7 +35,9 @@ def test_each_unit_fits_between_the_gate_and_the_earliest_deadline():
     # Without a change of Rust, the builds have nothing to do.
     gate_seconds = sum(recorded[step.name].cpu for step in GATE if not step.name.endswith("-build")) / BUSY_CORES
     seconds_left = 60 * WITHOUT_RUST.minute - gate_seconds
-    assert [unit.name for unit in list_units() if recorded[unit.name].wall > seconds_left] == [], "divide these"
+    seconds = {unit.name: times.expected_seconds(unit, Records(None)) for unit in list_units()}
+    assert [name for name in seconds if seconds[name] > seconds_left] == [], "divide these"
+    assert seconds_left > times.CACHED_SECONDS_MAX
 
 
 def test_steps_need_only_earlier_ones():
