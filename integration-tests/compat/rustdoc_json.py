@@ -83,7 +83,7 @@ class Crate:
         names = {item["span"]["filename"] for item in self.index.values() if item["span"] and item["crate_id"] == 0}
         for source in (self.workspace.sources / name for name in names if not Path(name).is_absolute()):
             if not source.exists() or source.stat().st_mtime > file.stat().st_mtime:
-                raise UnusableJsonError(f"{source} has changed since {file} was written: run the doc tests again")
+                raise UnusableJsonError(f"{source} has changed since {file} was written: run ./test --only rust-docs")
 
     def resolve(self, reference: int) -> Item | None:
         """The definition of an id, or `None` if it is in a dependency. A non-generic alias resolves to its target."""
