@@ -1,0 +1,42 @@
+"""Lets a pass over a graph say why it has left something as it was. The reasons appear in that pass's log line."""
+
+from __future__ import annotations
+
+import contextlib
+import contextvars
+import dataclasses
+from collections.abc import Hashable, Iterator
+from typing import Final
+
+
+@dataclasses.dataclass
+class Decline:
+    """How often a pass has given one reason."""
+
+    count: int
+    first_key: Hashable | None
+
+
+_declines: Final = contextvars.ContextVar[dict[str, Decline] | None]("declines", default=None)
+
+
+def note_decline(reason: str, key: Hashable | None = None) -> None:
+    """Does nothing unless the running pass is logged.
+
+    `reason` is a constant clause, such as "an earlier step writes". `key` names the task or layer that it concerns, and
+    is left out if it concerns the whole graph.
+    """
+    declines = _declines.get()
+    if declines is not None:
+        declines.setdefault(reason, Decline(count=0, first_key=key)).count += 1
+
+
+@contextlib.contextmanager
+def collect_declines() -> Iterator[dict[str, Decline]]:
+    """Gives the declines that this thread notes within the block, by reason."""
+    declines: dict[str, Decline] = {}
+    token = _declines.set(declines)
+    try:
+        yield declines
+    finally:
+        _declines.reset(token)
