@@ -137,7 +137,7 @@ class JournalRun:
         self._record_dead_run()
         self._check_program()
         self._check_directory()
-        recovery.put_back_files(self.folder, self.contents, self.copies)
+        recovery.recover_files(self.folder, self.contents, self.copies)
         inputs = self.contents.inputs()
         self._check(self._manifest.compare() + self._manifest.compare_observed(inputs, self.program.script))
         if self.is_resuming:
@@ -179,7 +179,7 @@ class JournalRun:
         self.script = ScriptFiles(self)
         self.effects = JobEffects(self)
         self.hits, self.policy = Hits(self), EffectPolicy(self)
-        recovery.put_back_rows(self)
+        recovery.recover_rows(self)
         self.policy.begin()
 
     def _check_program(self) -> None:

@@ -171,7 +171,7 @@ class ResumePlan(OutputSaver):
     def _assign_with_history(self, key: Key, fingerprint: bytes, traits: Traits) -> None:
         job, contents = self._job, self._job.contents
         entry = self._entries.get(key)
-        # A task that runs only since its result was not saved keeps its epoch, although its effects are taken back.
+        # A task that runs only since its result was not saved keeps its epoch, although its effects are rolled back.
         if (
             entry is None
             or key not in self._running

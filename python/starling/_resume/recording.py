@@ -111,7 +111,7 @@ class Recording:
             receipts = self._write_execution(self.accesses(), receipts, seconds >= _SYNC_AFTER_SECONDS)
         if receipts and pieces and request.priority != _NEVER:
             if self._accesses is not None and self._accesses.has_changes:
-                # Without its result, a task runs again, for which its updates would have to be taken back.
+                # Without its result, a task runs again, for which its updates would have to be rolled back.
                 priority = Priority.ALWAYS if self._accesses.has_updates else Priority.SHARED_DRAW
                 request = request._replace(priority=max(request.priority, priority))
                 seconds = max(seconds, _FLUSH_AFTER_SECONDS)

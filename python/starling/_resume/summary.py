@@ -102,7 +102,7 @@ def overwritten_inputs(paths: Collection[str]) -> ResumeError:
 
 def repeated_effects(paths: Collection[str], reason: str) -> ResumeError:
     return ResumeError(
-        f"a task would repeat what it has done to {enumerate_files(paths)} in an earlier run, which cannot be taken "
+        f"a task would repeat what it has done to {enumerate_files(paths)} in an earlier run, which cannot be rolled "
         f"back, as {reason}: restore the file or move it away and run the program again, {FINISH_ANYWAY}"
     )
 

@@ -32,7 +32,7 @@ def prepare_discarding(folder: Folder, script: str | None, copies: Copies) -> No
     # Starting over must also work for a journal that cannot be read.
     with contextlib.suppress(ResumeError, OSError, ValueError):
         job = contents.read_job(folder, script)
-        recovery.put_back_files(folder, job, copies)
+        recovery.recover_files(folder, job, copies)
         appended = set()
         for _, _, entry in job.file_records:
             if isinstance(entry, Span) or (isinstance(entry, Change) and entry.operation is Operation.APPEND):

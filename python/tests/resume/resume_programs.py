@@ -431,13 +431,13 @@ class Trial:
             assert "." not in resumed.points, "the run has stopped after all its work"
         names = [os.path.basename(name) for name in after]
         assert any(name in resumed.messages.splitlines()[-1] for name in names), "the stop names no file"
-        if not resumed.points and "took back" not in resumed.messages and "moved" not in resumed.messages:
+        if not resumed.points and "rolled back" not in resumed.messages and "moved" not in resumed.messages:
             changed = [name for name in differing(before, after) if before.get(name) and not case.overwrites(name)]
             assert not changed, f"a run that has stopped has changed files: {changed}"
 
     def check_unused_outputs(self, resumed: Outcome, before: Snapshot, after: Snapshot) -> None:
         for name in ("job/out/0.txt", "job/out/0.done", "job/out/0.once", "beside/0"):
-            if before.get(name) != self.original.get(name) and "took back" not in resumed.messages:
+            if before.get(name) != self.original.get(name) and "rolled back" not in resumed.messages:
                 assert after.get(name) == before[name], f"a finished output is gone: {name}"
                 assert "only an earlier run has written" in resumed.messages, f"an output is not listed: {name}"
 

@@ -344,7 +344,7 @@ def test_a_script_that_skips_finished_outputs_keeps_them(job: Job) -> None:
     with pytest.raises(AssertionError):
         job.run(function, [0, 1, 2])
     with (
-        pytest.warns(RuntimeWarning, match=r"has not repeated the tasks whose part of .*/2 it has taken back"),
+        pytest.warns(RuntimeWarning, match=r"has not repeated the tasks whose part of .*/2 it has rolled back"),
         pytest.warns(RuntimeWarning, match=r"only an earlier run has written .*/0, .*/1: remove"),
     ):
         job.run(function, [], finish=True)
@@ -372,7 +372,7 @@ def test_rows_that_have_moved_are_not_appended_again(job: Job) -> None:
     (rows := job.folder / "rows").write_text("n\n")
     job.run(function, [1, 2])
     rows.write_text("n\n2\n1\n")
-    with pytest.raises(ResumeError, match="rows in an earlier run, which cannot be taken back"):
+    with pytest.raises(ResumeError, match="rows in an earlier run, which cannot be rolled back"):
         job.run(function, [1, 2])
     assert rows.read_text() == "n\n2\n1\n"
 

@@ -97,7 +97,7 @@ def project(tmp_path: Path) -> Project:
     return Project(folder)
 
 
-def test_the_effects_of_a_killed_task_are_taken_back_in_place_and_kept(project: Project) -> None:
+def test_the_effects_of_a_killed_task_are_rolled_back_in_place_and_kept(project: Project) -> None:
     (project / "total").write_text("0")
     (project / "total").chmod(0o604)
     os.link(project / "total", project / "link")
@@ -113,7 +113,7 @@ def test_the_effects_of_a_killed_task_are_taken_back_in_place_and_kept(project: 
     project.kill(task)
     messages = project.resume()
     assert "resumed 3 of 5 tasks" in messages
-    assert "took back what an earlier run had written to rows, large, total, samples: copies are in" in messages
+    assert "rolled back what an earlier run had written to rows, large, total, samples: copies are in" in messages
     assert [(project / name).read_text() for name in ("rows", "link", "samples")] == [ALL_ROWS, "5", "01234"]
     assert ((project / "large").stat().st_size, (project / "total").stat().st_mode & 0o777) == (10_000_000, 0o604)
     assert [project.copies_of(name) for name in ("rows", "total")] == [["3\n"] * 2, ["4"] * 2]
@@ -218,7 +218,7 @@ def test_rows_that_the_script_has_sorted_are_not_appended_again(project: Project
     assert (project / "rows").read_text() == ALL_ROWS
 
 
-def test_a_copy_takes_back_only_its_own_files(project: Project, tmp_path: Path) -> None:
+def test_a_copy_rolls_back_only_its_own_files(project: Project, tmp_path: Path) -> None:
     project.kill(f"""
         with open('../rows', 'a') as file: print(item, file=file)
         if not os.path.exists(path := f'{tmp_path}/{{item}}'): Path(path).write_text(os.getcwd())

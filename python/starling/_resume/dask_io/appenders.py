@@ -15,7 +15,7 @@ from typing import Any
 from starling._resume.dask_io.location import Location
 from starling._resume.dask_io.targets import Mode, Target, WriteCall
 from starling._resume.dask_io.writer_context import WriterContext
-from starling._resume.effects.take_back import OTHER_WRITER
+from starling._resume.effects.rollback import OTHER_WRITER
 from starling._resume.summary import START_OVER, repeated_effects
 from starling.errors import ResumeError
 
@@ -75,7 +75,7 @@ def _expand(pattern: Location) -> list[str]:
 
 
 def _prepare_hdf_files(context: WriterContext, target: Target, paths: list[str], count_rows: Callable[[], int]) -> None:
-    """Takes back the files that an earlier run has created. What it has added to older ones stays."""
+    """Rolls back the files that an earlier run has created. What it has added to older ones stays."""
     job = context.job
     if not target.earlier_flags:
         target.set_flags("existed" if paths else "created")

@@ -68,10 +68,10 @@ class Leftovers:
         with self._lock:
             known = [name for name in names if name in self.stamps]
             self._put_back(self._aside.intersection(known))
-            self.take_back(self.unchanged(known))
+            self.roll_back(self.unchanged(known))
             self.claim(known)
 
-    def take_back(self, names: Iterable[str]) -> None:
+    def roll_back(self, names: Iterable[str]) -> None:
         """Removes any files of the target."""
         names = list(names)
         for name in names:

@@ -21,7 +21,7 @@ from starling._resume.dask_io.location import Location, Stamp
 from starling._resume.dask_io.targets import Mode, Target, WriteCall
 from starling._resume.dask_io.write_log import PARTIAL_SUFFIX
 from starling._resume.dask_io.writer_context import WriterContext
-from starling._resume.effects.take_back import OTHER_WRITER
+from starling._resume.effects.rollback import OTHER_WRITER
 from starling._resume.summary import START_OVER, enumerate_files, repeated_effects
 from starling.errors import ResumeError
 
@@ -131,7 +131,7 @@ def _begin_creation(
     if target.can_keep_files and target.earlier_call == call and layout is not None and zarr_layout.is_supported():
         chunks = {name: stamp for name, stamp in files.items() if _is_finished_chunk(context, target, name, stamp)}
         _ignore_missing_metadata()
-        leftovers.take_back(files.keys() - chunks.keys())
+        leftovers.roll_back(files.keys() - chunks.keys())
         leftovers.reset(chunks)
         target.record_call(call)
         return True
@@ -141,7 +141,7 @@ def _begin_creation(
         target.forget_remaining_calls()
         target.pending_call = lambda: target.record_call(call)
         return False
-    leftovers.take_back(files)
+    leftovers.roll_back(files)
     # Otherwise the writer refuses the store, and it is not this job's.
     if next(folder.walk(), None) is None:
         target.forget_remaining_calls()
@@ -229,7 +229,7 @@ def _recreate_variable(target: Target, name: str, keeps_chunks: bool) -> None:
     partial = {file for file in files if file.endswith(PARTIAL_SUFFIX)}
     if not target.find_foreign(files):
         _ignore_missing_metadata()
-        target.leftovers.take_back({*filter(zarr_layout.is_metadata, files), *partial} if keeps_chunks else files)
+        target.leftovers.roll_back({*filter(zarr_layout.is_metadata, files), *partial} if keeps_chunks else files)
 
 
 def _hide_later_variables(target: Target, names: Iterable[str]) -> None:
@@ -299,7 +299,7 @@ def _check_appended_files(context: WriterContext, target: Target, variables: Ite
             changed.append(file.url)
     if changed and not context.job.options.resume_anyway:
         raise repeated_effects(changed, OTHER_WRITER)
-    target.leftovers.take_back(name for name in files if name.endswith(PARTIAL_SUFFIX))
+    target.leftovers.roll_back(name for name in files if name.endswith(PARTIAL_SUFFIX))
 
 
 def _command_to_resize(target: Target, shapes: Mapping[str, list[int]]) -> str:

@@ -1,4 +1,4 @@
-"""The changes by which effects are taken back. Each keeps a copy first, and then looks at the file once more."""
+"""The changes by which effects are rolled back. Each keeps a copy first, and then looks at the file once more."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import IO, TYPE_CHECKING
 
 from starling._resume.effects.appends import AppendedBytes, Range
 from starling._resume.effects.effect import Effect
-from starling._resume.effects.job_effects import describe_take_back
+from starling._resume.effects.job_effects import describe_rollback
 from starling._resume.effects.rewrites import BUFFER_BYTES, check_unchanged, replace_end
 from starling._resume.observing import stamps
 from starling._resume.observing.stamps import FOLDER, MISSING
@@ -33,7 +33,7 @@ def restore(job: JournalRun, effects: Sequence[Effect], found: str) -> None:
         if found != MISSING:
             job.copies.take(path)
         if first.before == FOLDER:
-            os.makedirs(path, first.change.number or 0o777)
+            os.makedirs(path, first.change.mode or 0o777)
     else:
         _restore_contents(job, effects, found)
 
@@ -48,21 +48,21 @@ def _restore_contents(job: JournalRun, effects: Sequence[Effect], found: str) ->
             job.copies.add(path, present)
     is_new = not os.path.lexists(path)
     os.makedirs(os.path.dirname(path), exist_ok=True)
-    replace_end(job, describe_take_back(path, effects), found, 0, io.BytesIO(first.change.data or b""))
+    replace_end(job, describe_rollback(path, effects), found, 0, io.BytesIO(first.change.data or b""))
     if is_new:
-        os.chmod(path, first.change.number)
+        os.chmod(path, first.change.mode)
     _restore_time(first)
 
 
 def cut(job: JournalRun, appended: AppendedBytes, effects: Sequence[Effect]) -> None:
-    """Takes back the file's end, all of which is the job's, and appends again what is not of these effects."""
+    """Rolls back the file's end, all of which is the job's, and appends again what is not of these effects."""
     path = appended.path
     cuts = appended.ranges_of(effects)
     ends = [*(each.start for each in cuts[1:]), appended.size]
     remaining = [Range(each.end, end) for each, end in zip(cuts, ends, strict=True)]
     with open(path, "rb") as file, _extract(file, cuts) as removed, _extract(file, remaining) as rest:
         job.copies.add(path, removed)
-        replace_end(job, describe_take_back(path, effects, cuts), appended.stamp, cuts[0].start, rest)
+        replace_end(job, describe_rollback(path, effects, cuts), appended.stamp, cuts[0].start, rest)
     if os.path.getsize(path) == stamps.size_in(effects[0].before) == cuts[0].start:
         _restore_time(effects[0])
 

@@ -51,7 +51,7 @@ class Copies:
             paths, self._unreported = self._unreported, set()
             self._next_report = time.monotonic() + _REPORT_INTERVAL_SECONDS
             announce(
-                f"took back what an earlier run had written to {enumerate_files(paths)}: "
+                f"rolled back what an earlier run had written to {enumerate_files(paths)}: "
                 f"copies are in {self.folder.location}"
             )
 

@@ -1,4 +1,4 @@
-"""`Databases`: the databases of SQLite that finished tasks have written to. Such writes cannot be taken back."""
+"""`Databases`: the databases of SQLite that finished tasks have written to. Such writes cannot be rolled back."""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ class Effect:
     spans: dict[int, Span] = dataclasses.field(default_factory=dict)
     """The appended bytes, by their number."""
     snapshot: Snapshot | None = None
-    is_taken_back: bool = False
+    is_rolled_back: bool = False
     own_write: Effect | None = None
     """For an append: the write by which the same task has begun the file."""
     is_truncated: bool = False
@@ -127,8 +127,7 @@ class Effect:
         if self.before != MISSING:
             return False
         if self.after == FOLDER:
-            may_exist = self.change.number == 1
-            return not may_exist
+            return not self.change.exist_ok
         is_link = stamps.size_in(self.after or "") < 0
         probes = (stamps.EXISTENCE, stamps.STATUS, stamps.CONTENTS)
         return is_link or any(kind + self.path in self.execution.inputs for kind in probes)

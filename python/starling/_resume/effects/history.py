@@ -10,7 +10,7 @@ from typing import Final
 
 from starling._resume.effects.appends import AppendedBytes
 from starling._resume.effects.effect import Effect, Status
-from starling._resume.journal.executions import Operation, Span, TakeBack
+from starling._resume.journal.executions import Operation, Rollback, Span
 from starling._resume.journal.runs import RunInfo
 from starling._resume.observing import stamps
 from starling._resume.observing.stamps import FOLDER, MISSING, FileStamp
@@ -46,12 +46,12 @@ class FileHistory:
         effect.is_truncated = False
         self.invalidate()
 
-    def apply(self, take_back: TakeBack) -> None:
-        executions = set(take_back.executions)
+    def apply(self, rollback: Rollback) -> None:
+        executions = set(rollback.executions)
         for effect in self._effects:
-            effect.is_taken_back = effect.execution.id.hex() in executions
-        self._effects = [effect for effect in self._effects if not effect.is_taken_back]
-        self._shift_spans(take_back.cuts)
+            effect.is_rolled_back = effect.execution.id.hex() in executions
+        self._effects = [effect for effect in self._effects if not effect.is_rolled_back]
+        self._shift_spans(rollback.cuts)
         self._appended = None
         self.invalidate()
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from starling._resume.effects.effect import Effect, Status
 from starling._resume.effects.history import FileHistory, have_same_version
 from starling._resume.journal.contents import FileRecord, Follower
-from starling._resume.journal.executions import Change, Execution, Operation, Snapshot, Span, TakeBack
+from starling._resume.journal.executions import Change, Execution, Operation, Rollback, Snapshot, Span
 from starling._resume.journal.records import NO_KEY, Kind, encode_json, in_epoch
 from starling._resume.journal.relocation import Relocation
 from starling._resume.journal.runs import RunInfo
@@ -50,15 +50,15 @@ class JobEffects:
         self._readers: dict[tuple[str, str], list[Execution]] = collections.defaultdict(list)
         self._accepted: set[str] = set()
         self._confirmed_altered: set[str] = set()
-        self._replay(contents.file_records, contents.take_backs)
+        self._replay(contents.file_records, contents.rollbacks)
         for execution in contents.executions.values():
             self._index(execution)
 
     # Records.
 
-    def _replay(self, records: Sequence[FileRecord], take_backs: Sequence[tuple[int, TakeBack]]) -> None:
-        events: list[tuple[int, float, FileRecord | TakeBack]] = [(each.run, each.entry.time, each) for each in records]
-        events += [(run, take_back.time, take_back) for run, take_back in take_backs]
+    def _replay(self, records: Sequence[FileRecord], rollbacks: Sequence[tuple[int, Rollback]]) -> None:
+        events: list[tuple[int, float, FileRecord | Rollback]] = [(each.run, each.entry.time, each) for each in records]
+        events += [(run, rollback.time, rollback) for run, rollback in rollbacks]
         for _, _, event in sorted(events, key=lambda event: event[:2]):
             if isinstance(event, FileRecord):
                 self.add_record(event)
@@ -123,12 +123,12 @@ class JobEffects:
 
     def forget(self, path: str, effects: Iterable[Effect]) -> None:
         """Records that these effects are no longer there. Their tasks are never skipped."""
-        self.record(describe_take_back(path, effects))
+        self.record(describe_rollback(path, effects))
 
-    def record(self, take_back: TakeBack) -> None:
-        if take_back.executions:
-            self.files[take_back.path].apply(take_back)
-            self._job.append(Kind.TAKE_BACK, NO_KEY, encode_json(take_back))
+    def record(self, rollback: Rollback) -> None:
+        if rollback.executions:
+            self.files[rollback.path].apply(rollback)
+            self._job.append(Kind.ROLLBACK, NO_KEY, encode_json(rollback))
             self._job.writer.flush()
 
     # Lookups.
@@ -178,7 +178,7 @@ class JobEffects:
     # Outputs.
 
     def status_of(self, effect: Effect) -> Status:
-        if effect.is_taken_back:
+        if effect.is_rolled_back:
             return Status.GONE
         history, script = self.files[effect.path], self._job.script
         if effect.is_cumulative and script.has_replaced(effect.path):
@@ -324,16 +324,16 @@ class JobEffects:
         folder = path
         while self._moved_folders and folder != "/":
             move = self._moved_folders.get(folder)
-            if move is not None and not move.is_taken_back and not os.path.lexists(folder):
+            if move is not None and not move.is_rolled_back and not os.path.lexists(folder):
                 found = stamps.take(kind + move.change.destination + path[len(folder) :])
                 return found != MISSING if stamp is None else stamps.are_equal(found, stamp)
             folder = os.path.dirname(folder)
         return False
 
 
-def describe_take_back(path: str, effects: Iterable[Effect], cuts: Sequence[Sequence[int]] = ()) -> TakeBack:
-    executions = [effect.execution.id.hex() for effect in effects if not effect.is_taken_back]
-    return TakeBack(path, executions, time.time(), cuts)
+def describe_rollback(path: str, effects: Iterable[Effect], cuts: Sequence[Sequence[int]] = ()) -> Rollback:
+    executions = [effect.execution.id.hex() for effect in effects if not effect.is_rolled_back]
+    return Rollback(path, executions, time.time(), cuts)
 
 
 def databases_of(execution: Execution) -> list[str]:
@@ -343,4 +343,4 @@ def databases_of(execution: Execution) -> list[str]:
 
 def _span_of(append: Change) -> Span:
     data, offset = append.data or b"", max(0, stamps.size_in(append.before))
-    return Span(append.path, append.number, append.before, offset, len(data), append.time, data)
+    return Span(append.path, append.span_number, append.before, offset, len(data), append.time, data)

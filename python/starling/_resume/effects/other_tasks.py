@@ -1,6 +1,6 @@
 """`OtherTasks`: the finished tasks of earlier runs that a run does not submit again.
 
-After an edit, nothing tells a corrected task from one for another year. So their effects are never taken back. If they
+After an edit, nothing tells a corrected task from one for another year. So their effects are never rolled back. If they
 have added to a file, and this run recognizes no task of their function, new tasks must not add to it again.
 """
 
@@ -164,6 +164,6 @@ class OtherTasks:
                 else:
                     # A task of this run may have written the same bytes.
                     is_left = history.stamp() == effect.after
-                if is_left and not effect.is_taken_back:
+                if is_left and not effect.is_rolled_back:
                     paths.add(effect.path)
         return paths

@@ -1,6 +1,6 @@
-"""`EffectPolicy`: decides when a run takes effects back, and when it stops.
+"""`EffectPolicy`: decides when a run rolls back effects, and when it stops.
 
-Those of unfinished tasks are taken back before the script can see them, and those of a finished task when it is
+Those of unfinished tasks are rolled back before the script can see them, and those of a finished task when it is
 submitted to run again. A run that stops before its first task should have changed nothing.
 """
 
@@ -17,7 +17,7 @@ from starling._core.task import PENDING
 from starling._resume.effects.databases import Databases
 from starling._resume.effects.effect import Effect, Status
 from starling._resume.effects.other_tasks import OtherTasks
-from starling._resume.effects.take_back import OTHER_WRITER, TakeBackPlan
+from starling._resume.effects.rollback import OTHER_WRITER, RollbackPlan
 from starling._resume.journal.executions import Execution, Operation
 from starling._resume.journal.relocation import is_within
 from starling._resume.observing import stamps
@@ -36,9 +36,9 @@ class EffectPolicy:
         self.databases = Databases(job)
         self.other_tasks = OtherTasks(job)
         self._unfinished = self._effects.find_unfinished()
-        """Those that have yet to be taken back."""
+        """Those that have yet to be rolled back."""
         self._has_checked_files = self._has_announced_wait = False
-        self._taken_back: list[Effect] = []
+        self._rolled_back: list[Effect] = []
         self._repeated_paths: set[str] = set()
 
     # Before the first task.
@@ -46,7 +46,7 @@ class EffectPolicy:
     def begin(self) -> None:
         """If the run may have to stop, that shows only at its first task, since the script may create files again."""
         if not self._plan_start().obstacles and not self.other_tasks.may_stop():
-            self._take_back_unfinished()
+            self._roll_back_unfinished()
 
     def prepare_script_access(self, path: str, is_listing: bool) -> None:
         """The script must not take a half-written file for a finished one."""
@@ -55,34 +55,34 @@ class EffectPolicy:
         for execution in self._unfinished:
             paths = [effect.path for effect in self._effects.of(execution)]
             if path in paths or (is_listing and any(is_within(each, path) for each in paths)):
-                return self._take_back_unfinished()
+                return self._roll_back_unfinished()
 
-    def _take_back_unfinished(self) -> None:
-        plan = TakeBackPlan(self._job).add(self._unfinished)
+    def _roll_back_unfinished(self) -> None:
+        plan = RollbackPlan(self._job).add(self._unfinished)
         if plan.obstacles and not self._has_checked_files:
             return
         left = set()
         for execution in self._unfinished:
             for effect in self._effects.of(execution):
-                if not (effect.is_taken_back or effect.is_append or self._effects.files[effect.path].is_shared):
+                if not (effect.is_rolled_back or effect.is_append or self._effects.files[effect.path].is_shared):
                     is_other_file = stamps.of_output(effect.path) not in (stamps.MISSING, effect.before)
                     if is_other_file and self._effects.status_of(effect) is Status.GONE:
                         left.add(effect.path)
-        self._taken_back += plan.carry_out()
+        self._rolled_back += plan.execute()
         self._unfinished = []
         if left:
             announce(f"an unfinished task was writing {enumerate_files(left)}, which has changed since, and stays")
 
-    def _plan_start(self) -> TakeBackPlan:
+    def _plan_start(self) -> RollbackPlan:
         """Its obstacles are the stops that the files already show."""
         job = self._job
-        plan = TakeBackPlan(job).add(self._unfinished)
+        plan = RollbackPlan(job).add(self._unfinished)
         for path, history in list(self._effects.files.items()):
             cumulative = [effect for effect in history.effects if effect.is_cumulative]
             if any(self._effects.status_of(effect) is Status.ALTERED for effect in cumulative):
                 plan.obstacles[path] = OTHER_WRITER
         if not job.script.may_skip_finished_tasks():
-            obstacles = TakeBackPlan(job).add(self._find_outdated()).obstacles
+            obstacles = RollbackPlan(job).add(self._find_outdated()).obstacles
             # The script may yet create the inputs again, so this must not stop a job that nobody has disturbed.
             plan.obstacles.update((path, reason) for path, reason in obstacles.items() if reason == OTHER_WRITER)
         for path in list(plan.obstacles):
@@ -96,7 +96,7 @@ class EffectPolicy:
         """The finished tasks that have appended or updated, and of which a file has changed."""
         effects, outdated = self._effects, []
         for execution in self._job.contents.executions.values():
-            own = [effect for effect in effects.of(execution) if not effect.is_taken_back]
+            own = [effect for effect in effects.of(execution) if not effect.is_rolled_back]
             if execution.is_finished and any(effect.is_cumulative for effect in own):
                 inputs = [key for key in execution.inputs if key.startswith(stamps.CONTENTS)]
                 has_inputs = all(effects.holds(key, execution.inputs[key], execution) for key in inputs)
@@ -131,15 +131,15 @@ class EffectPolicy:
                 self.databases.check_skipping(execution)
         self._has_checked_files = True
         if self._unfinished:
-            TakeBackPlan(self._job).add(executions).check()
-            self._take_back_unfinished()
+            RollbackPlan(self._job).add(executions).check()
+            self._roll_back_unfinished()
             return True
         if not executions:
             return False
         self._await_other_writers(session, executions)
-        plan = TakeBackPlan(self._job).add(executions)
+        plan = RollbackPlan(self._job).add(executions)
         plan.check()
-        self._taken_back += plan.carry_out()
+        self._rolled_back += plan.execute()
         plan.check()
         self.warn_of_repetition(plan.obstacles)
         effects.repeated |= executions
@@ -175,7 +175,7 @@ class EffectPolicy:
         if new := set(paths) - self._repeated_paths:
             self._repeated_paths |= new
             warn(
-                f"a task that runs again may have already changed {enumerate_files(new)}, and that cannot be taken "
+                f"a task that runs again may have already changed {enumerate_files(new)}, and that cannot be rolled "
                 "back: check that it is not there twice"
             )
 
@@ -184,9 +184,9 @@ class EffectPolicy:
     def finish(self) -> None:
         """Lists what no task of this run has asked for."""
         self._job.unused_outputs |= self.other_tasks.find_outputs()
-        if missing := {effect.path for effect in self._taken_back if self._is_missing(effect)}:
+        if missing := {effect.path for effect in self._rolled_back if self._is_missing(effect)}:
             warn(
-                f"this run has not repeated the tasks whose part of {enumerate_files(missing)} it has taken back: "
+                f"this run has not repeated the tasks whose part of {enumerate_files(missing)} it has rolled back: "
                 f"copies are in {self._job.copies.folder.location}"
             )
 

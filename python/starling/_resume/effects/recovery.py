@@ -32,9 +32,9 @@ _UNDONE_SUFFIX: Final = ".starling-undone"
 _NAME_BYTES_MAX: Final = 200
 
 
-def put_back_files(folder: Folder, contents: Contents, copies: Copies) -> None:
+def recover_files(folder: Folder, contents: Contents, copies: Copies) -> None:
     rewrites.complete_interrupted(folder, contents, copies)
-    restored = _put_back_undone(folder, contents, copies)
+    restored = _recover_undone(folder, contents, copies)
     if isinstance(folder, LocalFolder):
         undone = folder.child(_UNDONE_FOLDER)
         # The records of these are lost.
@@ -46,7 +46,7 @@ def put_back_files(folder: Folder, contents: Contents, copies: Copies) -> None:
     copies.report(is_last=True)
 
 
-def _put_back_undone(folder: Folder, contents: Contents, copies: Copies) -> list[str]:
+def _recover_undone(folder: Folder, contents: Contents, copies: Copies) -> list[str]:
     by_path: dict[str, list[FileRecord]] = collections.defaultdict(list)
     for record in contents.file_records:
         if contents.runs[record.run].is_of_release_0_2:
@@ -99,7 +99,7 @@ def _undone_places(folder: Folder, path: str, relocations: Sequence[Relocation])
     return places
 
 
-def put_back_rows(job: JournalRun) -> None:
+def recover_rows(job: JournalRun) -> None:
     """For those that a run of Starling 0.2 has cut, and not appended again before it was killed."""
     last = job.contents.runs.get(job.run - 1)
     if last is None or not last.is_of_release_0_2:

@@ -13,7 +13,7 @@ from typing import IO, TYPE_CHECKING, Final
 
 from starling._resume.effects.copies import Copies
 from starling._resume.journal.contents import Contents
-from starling._resume.journal.executions import TakeBack
+from starling._resume.journal.executions import Rollback
 from starling._resume.journal.folder import Folder
 from starling._resume.journal.records import NO_KEY, Kind, encode_json
 from starling._resume.journal.writer import Destination, Writer
@@ -27,22 +27,22 @@ BUFFER_BYTES: Final = 16 * 1024 * 1024
 _INTENT: Final = "{}.intent"
 
 
-def replace_end(job: JournalRun, take_back: TakeBack, found: str, start: int, end: IO[bytes]) -> None:
+def replace_end(job: JournalRun, rollback: Rollback, found: str, start: int, end: IO[bytes]) -> None:
     """The file has the stamp `found`, and gets `end` from the offset `start`. It keeps its inode, mode and owner."""
     name = _INTENT.format(job.run)
     with tempfile.SpooledTemporaryFile(BUFFER_BYTES) as intent:
-        intent.write(encode_json([take_back, stamps.project(stamps.STATUS, found), start]) + b"\n")
+        intent.write(encode_json([rollback, stamps.project(stamps.STATUS, found), start]) + b"\n")
         shutil.copyfileobj(end, intent)
         intent.seek(0)
         job.folder.upload(name, intent)
     end.seek(0)
-    with open(os.open(take_back.path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600), "ab") as file:
-        check_unchanged(take_back.path, found)
+    with open(os.open(rollback.path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600), "ab") as file:
+        check_unchanged(rollback.path, found)
         if found == stamps.MISSING and file.tell():
-            raise repeated_effects([take_back.path], "something else has created it")
+            raise repeated_effects([rollback.path], "something else has created it")
         file.truncate(start)
         _append_durably(end, file)
-    job.effects.record(take_back)
+    job.effects.record(rollback)
     job.writer.sync()
     job.folder.remove([name])
 
@@ -60,13 +60,13 @@ def complete_interrupted(folder: Folder, contents: Contents, copies: Copies) -> 
     if has_header:
         relocation = contents.runs[run].relocation
         fields, found, start = relocation.load(header)
-        take_back = TakeBack(*fields)
-        path = take_back.path
-        if stamps.status(path) != found and (run, take_back) not in contents.take_backs:
+        rollback = Rollback(*fields)
+        path = rollback.path
+        if stamps.status(path) != found and (run, rollback) not in contents.rollbacks:
             if not relocation.may_be_of_original(path) and _complete(path, start, end):
-                contents.take_backs.append((run, take_back))
+                contents.rollbacks.append((run, rollback))
                 writer = Writer(Destination(folder.location, run, None), lambda reason: None)
-                writer.append(Kind.TAKE_BACK, NO_KEY, encode_json(take_back))
+                writer.append(Kind.ROLLBACK, NO_KEY, encode_json(rollback))
                 writer.end_segment()
             else:
                 copies.add(path, io.BytesIO(end))

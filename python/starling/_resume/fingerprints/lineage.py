@@ -1,7 +1,7 @@
 """`Lineages`: recognizes a task whose fingerprint has changed with its inputs.
 
 A task's *lineage* is the key that it would have had in the first run: without epochs, draws and later stamps. It finds
-the earlier executions of a task, whose effects must be taken back before the task runs again.
+the earlier executions of a task, whose effects must be rolled back before the task runs again.
 """
 
 from __future__ import annotations

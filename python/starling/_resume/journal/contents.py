@@ -9,7 +9,7 @@ import struct
 from typing import Any, Final, NamedTuple
 
 from starling._resume.journal import records
-from starling._resume.journal.executions import Change, Execution, Snapshot, Span, State, TakeBack
+from starling._resume.journal.executions import Change, Execution, Rollback, Snapshot, Span, State
 from starling._resume.journal.folder import IS_FOLDER, Folder
 from starling._resume.journal.records import Kind, SavedValue
 from starling._resume.journal.relocation import Relocation
@@ -55,7 +55,7 @@ class Contents:
     runs: dict[int, RunInfo] = dataclasses.field(default_factory=dict)
     """Those with an intact manifest."""
     file_records: list[FileRecord] = dataclasses.field(default_factory=list)
-    take_backs: list[tuple[int, TakeBack]] = dataclasses.field(default_factory=list)
+    rollbacks: list[tuple[int, Rollback]] = dataclasses.field(default_factory=list)
     """With their runs, as in the next."""
     dataset_files: list[tuple[int, Snapshot]] = dataclasses.field(default_factory=list)
     lineages: dict[bytes, bytes] = dataclasses.field(default_factory=dict)
@@ -159,8 +159,8 @@ class _Reader:
             contents.states[key] = State.decode(self._load(run, body))
         elif kind in _OF_EXECUTION:
             self._add_to_execution(run, kind, key, self._load(run, body))
-        elif kind == Kind.TAKE_BACK:
-            contents.take_backs.append((run, TakeBack(*self._load(run, body))))
+        elif kind == Kind.ROLLBACK:
+            contents.rollbacks.append((run, Rollback(*self._load(run, body))))
         elif kind == Kind.DATASET_FILE:
             contents.dataset_files.append((run, snapshot := Snapshot(*self._load(run, body))))
             self._note_alive(run, snapshot.time)

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from starling._resume.journal.records import NO_KEY, RECEIPT, encode_json
+from starling._resume.observing.stamps import MISSING
 
 LIBRARY_FUNCTION: Final = "a library function"
 """The function of an execution whose first change is not made by the user's code."""
@@ -29,7 +30,7 @@ class Operation(str, enum.Enum):
 
 
 class Change(NamedTuple):
-    """What a task is about to do to a path. It is recorded first, so that it can be taken back if the task dies."""
+    """What a task is about to do to a path. It is recorded first, so that it can be rolled back if the task dies."""
 
     operation: Operation
     path: str
@@ -38,18 +39,31 @@ class Change(NamedTuple):
     time: float
     data: bytes | None = None
     """The bytes that are appended, the contents of a small file before a write, or the stamp of a moved tree."""
-    number: int = 0
-    """Counts the appends of an execution. For a new folder, 1 if it may exist already. Otherwise, the permissions."""
+    span_number: int = 0
+    """For an append: how many appends of the execution to this path have come before."""
+    mode: int = 0
+    """For a write, update or removal of something that exists: its permission bits."""
+    exist_ok: bool = False
+    """For a new folder: true if the task would also have accepted an existing one."""
     destination: str = ""
+    """For a move."""
 
     def encode(self) -> bytes:
-        return encode_json([*self[:4], None if self.data is None else base64.b64encode(self.data).decode(), *self[5:]])
+        data = None if self.data is None else base64.b64encode(self.data).decode()
+        # A change has at most one of these three, so they share a field of the record.
+        number = self.span_number or self.mode or int(self.exist_ok)
+        return encode_json([self.operation, self.path, self.before, self.time, data, number, self.destination])
 
     @classmethod
     def decode(cls, fields: Sequence[Any]) -> Change:
         operation, path, before, time, data, number, destination = fields
         data = None if data is None else base64.b64decode(data)
-        return cls(Operation(operation), path, before, time, data, number, destination)
+        operation = Operation(operation)
+        if operation is Operation.APPEND:
+            return cls(operation, path, before, time, data, span_number=number)
+        if before == MISSING:
+            return cls(operation, path, before, time, data, exist_ok=number == 1)
+        return cls(operation, path, before, time, data, mode=number, destination=destination)
 
 
 class Span(NamedTuple):
@@ -91,7 +105,7 @@ class Snapshot(NamedTuple):
     """True if the file was closed, so that any other stamp is that of another writer."""
 
 
-class TakeBack(NamedTuple):
+class Rollback(NamedTuple):
     """What these executions have done to a path is no longer there."""
 
     path: str

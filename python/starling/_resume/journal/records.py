@@ -67,7 +67,7 @@ class Kind(enum.IntEnum):
     SNAPSHOT = 14
     """The stamp of a file while an execution writes it."""
     SPAN = 15
-    TAKE_BACK = 16
+    ROLLBACK = 16
     DATASET_FILE = 17
     """A snapshot of a file that a known writer writes."""
     LINEAGES = 18

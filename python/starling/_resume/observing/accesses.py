@@ -142,7 +142,7 @@ class Accesses:
             self._open_for_update.add(path)
         change = Change(operation, path, before, time.time())
         if before != MISSING:
-            change = change._replace(number=stat.S_IMODE(os.stat(path).st_mode))
+            change = change._replace(mode=stat.S_IMODE(os.stat(path).st_mode))
         if 0 <= stamps.size_in(before) <= stamps.SMALL_BYTES_MAX:
             change = change._replace(data=stamps.read_bytes(path))
         self.written[path] = before
@@ -197,7 +197,7 @@ class Accesses:
             self._snapshots[path] = Snapshot(path, stamp, time.time(), is_final)
             self._recorder.log(Kind.SNAPSHOT, self.id, encode_json(self._snapshots[path]))
 
-    def make_folder(self, caller: Caller, path: str, may_exist: bool) -> None:
+    def make_folder(self, caller: Caller, path: str, exist_ok: bool) -> None:
         if self.is_known_writer(caller) or path in self.written:
             return
         if (before := stamps.status(path)) == FOLDER:
@@ -206,7 +206,7 @@ class Accesses:
             self.written[path] = MISSING
             operation = Operation.TEMPORARY if self._is_temporary(path) else Operation.WRITE
             self._begin(caller)
-            self._record(Change(operation, path, MISSING, time.time(), number=int(may_exist)))
+            self._record(Change(operation, path, MISSING, time.time(), exist_ok=exist_ok))
 
     def make_temporary(self, caller: Caller, path: str) -> None:
         """No other task knows this file or folder, so all that appears in it is this task's."""

@@ -1,4 +1,4 @@
-"""`ScriptFiles`: what the script's own code does with local files. Starling never takes any of that back."""
+"""`ScriptFiles`: what the script's own code does with local files. Starling never rolls any of that back."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`TakeBackPlan`: what must happen to files so that tasks can run again. Nothing changes before `carry_out`."""
+"""`RollbackPlan`: what must happen to files so that tasks can run again. Nothing changes before `execute`."""
 
 from __future__ import annotations
 
@@ -40,21 +40,21 @@ class _Step(NamedTuple):
     action: Callable[[], None] | None = None
 
 
-class TakeBackPlan:
+class RollbackPlan:
     def __init__(self, job: JournalRun) -> None:
         self._job, self._effects = job, job.effects
         self.obstacles: dict[str, str] = {}
-        """Why the effects on each path cannot be taken back."""
+        """Why the effects on each path cannot be rolled back."""
         self._doubtful: set[str] = set()
         self._steps: list[_Step] = []
         self._moves: list[Effect] = []
         self._after_moves: list[Effect] = []
         self._new_folders: set[tuple[Execution, str]] = set()
 
-    def add(self, executions: Collection[Execution]) -> TakeBackPlan:
+    def add(self, executions: Collection[Execution]) -> RollbackPlan:
         chosen: list[Effect] = []
         for execution in executions:
-            effects = [effect for effect in self._effects.of(execution) if not effect.is_taken_back]
+            effects = [effect for effect in self._effects.of(execution) if not effect.is_rolled_back]
             sources = self._add_moves(effects)
             for effect in effects:
                 if not (effect.is_move or effect.is_rewritten_by_task):
@@ -70,7 +70,7 @@ class TakeBackPlan:
                         self._doubtful.add(path)
         return self._add_effects(chosen)
 
-    def _add_effects(self, effects: Collection[Effect]) -> TakeBackPlan:
+    def _add_effects(self, effects: Collection[Effect]) -> RollbackPlan:
         by_path: dict[str, set[Effect]] = collections.defaultdict(set)
         for effect in effects:
             by_path[effect.path].add(effect)
@@ -94,7 +94,7 @@ class TakeBackPlan:
                 self._moves.append(arrival)
                 sources.append(source)
             elif any(effect.is_cumulative for effect in effects):
-                # The task would fail for want of its input, after its other effects have been taken back.
+                # The task would fail for want of its input, after its other effects have been rolled back.
                 self.obstacles[arrival.path] = OTHER_WRITER
         return sources
 
@@ -203,7 +203,7 @@ class TakeBackPlan:
     # Other writes.
 
     def _add_write(self, history: FileHistory, present: Sequence[Effect], index: int) -> None:
-        """Takes back `present[index]`, and with it all later effects on the file."""
+        """Rolls back `present[index]`, and with it all later effects on the file."""
         effect, later = present[index], present[index + 1 :]
         if effect.is_cumulative or effect.consumes_input:
             self._add_update(history, present, index)
@@ -317,7 +317,7 @@ class TakeBackPlan:
         else:
             self._doubtful.add(path)
 
-    # Carrying it out.
+    # Executing the plan.
 
     def check(self) -> None:
         """Raises `ResumeError` if a task would repeat an effect."""
@@ -326,7 +326,7 @@ class TakeBackPlan:
             paths = [path for path, each in self.obstacles.items() if each == reason]
             raise overwritten_inputs(paths) if reason == _LOST_INPUT else repeated_effects(paths, reason)
 
-    def carry_out(self) -> list[Effect]:
+    def execute(self) -> list[Effect]:
         """Returns the effects that are gone. Those with an obstacle stay."""
         gone: list[Effect] = []
         try:
@@ -338,7 +338,7 @@ class TakeBackPlan:
             gone += self._run_steps(below="/")
         except OSError as error:
             raise ResumeError(
-                f"what an earlier run has written cannot be taken back ({error}): repair that, and try again"
+                f"what an earlier run has written cannot be rolled back ({error}): repair that, and try again"
             ) from error
         finally:
             self._job.copies.report()
