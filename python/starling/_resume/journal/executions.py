@@ -9,10 +9,11 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from starling._resume.journal.records import NO_KEY, RECEIPT, encode_json
-from starling._resume.observing.stamps import MISSING
 
 LIBRARY_FUNCTION: Final = "a library function"
 """The function of an execution whose first change is not made by the user's code."""
+_MISSING: Final = "missing"
+"""The stored stamp of a path that does not exist. `observing/` writes it, and is a layer above this one."""
 
 
 class Operation(str, enum.Enum):
@@ -61,7 +62,7 @@ class Change(NamedTuple):
         operation = Operation(operation)
         if operation is Operation.APPEND:
             return cls(operation, path, before, time, data, span_number=number)
-        if before == MISSING:
+        if before == _MISSING:
             return cls(operation, path, before, time, data, exist_ok=number == 1)
         return cls(operation, path, before, time, data, mode=number, destination=destination)
 
