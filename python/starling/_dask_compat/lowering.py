@@ -13,9 +13,10 @@ from dask.core import flatten
 from dask.highlevelgraph import HighLevelGraph
 
 from starling import _fallbacks
-from starling._dask_compat.effects import Effect, EffectFinder
+from starling._dask_compat.known_functions import Access
 from starling._dask_compat.lazy_lowering import lower_lazily
 from starling._dask_compat.lowered import Lowered, largest_block_bytes, map_keys
+from starling._dask_compat.task_access import AccessFinder
 
 
 def lower_expression(expression: Any, keys: Any, has_retries: bool = False) -> Lowered:
@@ -106,8 +107,8 @@ def _expand(expression: Any, keys: Any) -> Lowered:
 
 def _count_unknown_steps(expression: Any) -> int:
     """The operations of frames that are given a function which Starling does not know."""
-    finder = EffectFinder()
-    return sum(finder.of_value(step.operands) >= Effect.UNKNOWN for step in expression.walk())
+    finder = AccessFinder()
+    return sum(finder.of_value(step.operands) >= Access.UNKNOWN for step in expression.walk())
 
 
 def _fuse(expression: Any, keys: Any, has_retries: bool) -> tuple[Any, Any]:

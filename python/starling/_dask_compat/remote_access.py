@@ -1,7 +1,7 @@
 """The calls of readers and writers that only wait for a remote store, and are safe to run beside other tasks.
 
-Such a call takes no lock of the program, runs none of its code, and uses a source that `sources.py` knows. This module
-imports none of the libraries.
+Such a call takes no lock of the program, runs none of its code, and uses a source that `sources.py` knows. The records
+in `known_functions/file_functions.py` name the description of each call. This module imports none of the libraries.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ def remote_array_of(array: object) -> str | None:
     return array_at(backend.store, backend.path)
 
 
-def _read_block(a: Any, b: object, asarray: bool = True, lock: object = None) -> RemoteAccess | None:
+def describe_read_block(a: Any, b: object, asarray: bool = True, lock: object = None) -> RemoteAccess | None:
     backend = _backend_of(a)
     name = class_name(backend)
     if lock:
@@ -152,7 +152,7 @@ def _selected_bytes(array: Any, index: object) -> int:
     return int(math.prod(lengths) * array.dtype.itemsize)
 
 
-def _write_block(
+def describe_write_block(
     x: Any, out: Any, index: Any, region: object, lock: object, return_stored: bool, load_stored: bool
 ) -> RemoteAccess | None:
     if lock or class_name(x) != "numpy.ndarray" or class_name(out) != "zarr.Array":
@@ -170,7 +170,7 @@ def _write_block(
     return RemoteAccess(out.store, x.nbytes, writes=True, array=array_at(out.store, out.path), final_data=final_data)
 
 
-def _read_bytes(lazy_file: Any, off: int, bs: int | None, delimiter: object) -> RemoteAccess | None:
+def describe_read_bytes(lazy_file: Any, off: int, bs: int | None, delimiter: object) -> RemoteAccess | None:
     if class_name(lazy_file) != "fsspec.OpenFile" or not is_remote(lazy_file.fs):
         return None
     # A file that is read in blocks also reads ahead.
@@ -178,13 +178,13 @@ def _read_bytes(lazy_file: Any, off: int, bs: int | None, delimiter: object) -> 
     return RemoteAccess(lazy_file.fs, bs or 0, pending_bytes=(bs or 0) + read_ahead)
 
 
-def _read_parquet(engine: type, path: object, fs: object, *_: object, **options: object) -> RemoteAccess | None:
+def describe_read_parquet(engine: type, path: object, fs: object, *_: object, **options: object) -> RemoteAccess | None:
     if engine.__module__.startswith("dask.") and is_remote(fs) and _is_plain(options):
         return RemoteAccess(fs)
     return None
 
 
-def _read_fragment(fragment_wrapper: Any, *_: object, **__: object) -> RemoteAccess | None:
+def describe_read_fragment(fragment_wrapper: Any, *_: object, **__: object) -> RemoteAccess | None:
     if fragment_wrapper._filesystem is None and fragment_wrapper._fragment is None:
         file_system = pickle.loads(fragment_wrapper._fragment_packed[2])
     else:
@@ -192,11 +192,13 @@ def _read_fragment(fragment_wrapper: Any, *_: object, **__: object) -> RemoteAcc
     return RemoteAccess(file_system) if is_remote(file_system) else None
 
 
-def _write_parquet(engine: type, df: Any, path: str, fs: object, *_: object, **options: object) -> RemoteAccess | None:
+def describe_write_parquet(
+    engine: type, df: Any, path: str, fs: object, *_: object, **options: object
+) -> RemoteAccess | None:
     return _write_frame(df, fs, options) if engine.__module__.startswith("dask.") else None
 
 
-def _write_csv(df: Any, fil: Any, **options: object) -> RemoteAccess | None:
+def describe_write_csv(df: Any, fil: Any, **options: object) -> RemoteAccess | None:
     # An append must not be repeated if a neighbour crashes the process.
     return _write_frame(df, fil.fs, options) if class_name(fil) == "fsspec.OpenFile" and "w" in fil.mode else None
 
@@ -207,7 +209,7 @@ def _write_frame(frame: Any, file_system: object, options: Mapping[str, object])
     return RemoteAccess(file_system, int(frame.memory_usage().sum()), writes=True, final_data=frame)
 
 
-def _read_scenes(
+def describe_read_scenes(
     scenes: Iterable[Iterable[Any]],
     tiles: object,
     position: object,
@@ -230,16 +232,3 @@ def _read_scenes(
 def _is_plain(option: object) -> bool:
     """False if the options have a function, which may be the user's."""
     return all(map(_is_plain, option.values())) if isinstance(option, Mapping) else not callable(option)
-
-
-_PARQUET: Final = "dask.dataframe.io.parquet.arrow"
-FUNCTIONS: Final = (
-    RemoteFunction("dask.array.core", "getter", _read_block, source_position=0),
-    RemoteFunction("dask.array.core", "load_store_chunk", _write_block, source_position=1),
-    RemoteFunction("dask.bytes.core", "read_block_from_file", _read_bytes),
-    RemoteFunction("dask.dataframe.io.csv", "_write_csv", _write_csv, writes_file=True),
-    RemoteFunction(_PARQUET, "ArrowDatasetEngine._read_table", _read_parquet),
-    RemoteFunction(_PARQUET, "ArrowDatasetEngine.write_partition", _write_parquet, writes_file=True),
-    RemoteFunction("dask.dataframe.dask_expr.io.parquet", "ReadParquetPyarrowFS._fragment_to_table", _read_fragment),
-    RemoteFunction("odc.loader._builder", "_dask_loader_tyx", _read_scenes),
-)

@@ -1,6 +1,6 @@
 """Separates the calls of a task that may wait for a store from those that may run the user's code.
 
-A function that is missing here runs on the main thread, where its reads keep their slot.
+A function whose record does not say that it waits runs on the main thread, where its reads keep their slot.
 """
 
 from __future__ import annotations
@@ -9,39 +9,12 @@ import functools
 import sys
 import types
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, TypeAlias
+
+from starling._dask_compat.known_functions import Waiting, record_by_name
 
 _Function: TypeAlias = Callable[..., Any]
 _Bind: TypeAlias = Callable[[_Function], _Function]
-
-_RUNNERS: Final = frozenset(
-    (
-        "starling.FusedSteps",
-        "starling.run_batch",
-        "starling.run_branches",
-        "starling.run_program",
-        "starling.run_template",
-    )
-)
-"""They route the functions that they call."""
-_READERS_AND_WRITERS: Final = frozenset(
-    (
-        "dask._fragment_to_table",
-        "dask._load_multiple_files",
-        "dask._write_csv",
-        "dask.getter",
-        "dask.getter_inline",
-        "dask.getter_nofancy",
-        "dask.load_store_chunk",
-        "dask.read_block_from_file",
-        "dask.store_chunk",
-        "odc._dask_loader_tyx",
-    )
-)
-"""They lead to one of `remote_access.FUNCTIONS`, whose hook moves a call that is not known to be safe."""
-_PARQUET_CLASSES: Final = ("dask.ParquetFunctionWrapper", "dask.ToParquetFunctionWrapper")
-_PARQUET_CALLERS: Final = ("starling._read_categories", "starling._read_part", "starling.write_partition")
-"""Their first argument has one of these classes."""
 
 
 def route(function: _Function, bind: _Bind, bind_step: _Bind) -> _Function:
@@ -54,7 +27,7 @@ def route(function: _Function, bind: _Bind, bind_step: _Bind) -> _Function:
         return task
     if _runs_node(function):
         return lambda node, *args: function(route(node, bind, bind_step), *args)
-    if _name_of(function) in _PARQUET_CALLERS:
+    if _waiting_of(function) is Waiting.AS_FIRST_ARGUMENT:
         return lambda inner, *args: (function if _may_wait(inner) else bind(function))(inner, *args)
     return function
 
@@ -65,11 +38,16 @@ def _may_wait(function: Any) -> bool:
         inner = filter(_is_task, (*parts, *function.args, *function.kwargs.values()))
         return _may_wait(function.func) or any(map(_may_wait, inner))
     if type(function) is functools.partial:
-        return _name_of(function.func) in _RUNNERS or _name_of(function.func) in _READERS_AND_WRITERS
-    name = _name_of(function)
-    if name in _PARQUET_CLASSES:
+        return _waiting_of(function.func) in (Waiting.FOR_STORE, Waiting.IN_STEPS)
+    waiting = _waiting_of(function)
+    if waiting is Waiting.WITH_DASKS_ENGINE:
         return str(function.engine.__module__).startswith("dask.")
-    return name in _RUNNERS or name in _READERS_AND_WRITERS or name in _PARQUET_CALLERS or _runs_node(function)
+    return waiting is not Waiting.NEVER or _runs_node(function)
+
+
+def _waiting_of(function: object) -> Waiting:
+    record = record_by_name(function)
+    return Waiting.NEVER if record is None else record.waiting
 
 
 def _route_node(node: Any, bind: _Bind) -> Any:

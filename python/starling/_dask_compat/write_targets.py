@@ -8,7 +8,7 @@ from typing import Any
 
 from starling._dask_compat.flat_tasks import Kind, flatten_with_keys
 from starling._dask_compat.graphs import TASK_CLASSES, DataNode
-from starling._dask_compat.known_functions import file_functions, record_of
+from starling._dask_compat.known_functions import Writing, record_of
 from starling._dask_compat.lazy_tasks import LazyTask
 from starling._dask_compat.lowered import unwrap_copy
 
@@ -35,5 +35,5 @@ def _targets_of(node: Any, nodes: Mapping[Any, Any]) -> Iterator[object]:
 
     for operands, _ in task.structure.calls:
         record = record_of(value_of(operands[0]))
-        if record is not None and record.writer == file_functions.STORE_BLOCK.writer and len(operands) > 2:
+        if record is not None and record.writing is Writing.IN_PLACE and len(operands) > 2:
             yield value_of(operands[2])

@@ -7,8 +7,9 @@ for any task that does not write.
 
 from __future__ import annotations
 
-from starling._dask_compat.effects import Effect, EffectFinder, SourceFinder
 from starling._dask_compat.graphs import TASK_CLASSES, DataNode
+from starling._dask_compat.known_functions import Access
+from starling._dask_compat.task_access import AccessFinder, SourceFinder
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.target import Target
 
@@ -46,13 +47,13 @@ class _Judge:
 
     def __init__(self, graph: TaskGraph) -> None:
         self._graph = graph
-        self._effects = EffectFinder()
+        self._accesses = AccessFinder()
         self._sources = SourceFinder()
         self._with_resources = set(map(graph.resolve, graph.annotations.get("resources") or ()))
 
     def writes(self, key: Key) -> bool:
         steps = self._graph.groups.get(key) or [key]
-        return any(self._effects.of_task(self._graph.nodes[step]) is Effect.WRITES for step in steps)
+        return any(self._accesses.of_task(self._graph.nodes[step]) is Access.WRITES for step in steps)
 
     def is_safe_read(self, key: Key) -> bool:
         graph = self._graph
@@ -63,12 +64,12 @@ class _Judge:
         inputs: set[Key] = set()
         for step in steps:
             inputs.update(map(graph.resolve, graph.nodes[step].dependencies))
-        effects = []
+        accesses = []
         for input_key in inputs.difference(steps):
             node = graph.nodes.get(input_key)
             # The result of another task may be any source.
             if not isinstance(node, DataNode):
                 return False
-            effects.append(self._sources.of_value(node.value))
-        effects += [self._sources.of_task(graph.nodes[step]) for step in steps]
-        return max(effects) is Effect.READS
+            accesses.append(self._sources.of_value(node.value))
+        accesses += [self._sources.of_task(graph.nodes[step]) for step in steps]
+        return max(accesses) is Access.READS

@@ -14,9 +14,11 @@ from pathlib import Path
 from typing import Any
 
 import dask
+import fsspec
 import numpy as np
 import pandas as pd
 import pytest
+from dask.dataframe.io.csv import _write_csv
 from dask.delayed import Delayed
 from nodes import Nodes
 from waiting import TIMEOUT_SECONDS, until
@@ -139,10 +141,10 @@ def paused_sum(folder: Path, pieces: list[list[int]]) -> int:
     return pause(folder, sum(map(sum, pieces)))
 
 
-def paused_sums(folder: Path, prefix: str) -> tuple[dict[Any, Task], list[str]]:
+def paused_sums(folder: Path) -> tuple[dict[Any, Task], list[str]]:
     """A shuffle whose results are so small that the client receives them at once."""
     graph, reads = shuffle(folder)
-    sums = [Task(f"{prefix}-{dask.base.tokenize(key)}", paused_sum, *graph.pop(key).args) for key in reads]
+    sums = [Task(f"sum-{dask.base.tokenize(key)}", paused_sum, *graph.pop(key).args) for key in reads]
     return graph | {task.key: task for task in sums}, [task.key for task in sums]
 
 
@@ -159,14 +161,17 @@ def test_persisted_partitions_are_all_replaced(cluster: Cluster, tmp_path: Path,
 def test_compute_starts_over_after_it_has_received_a_result(
     cluster: Cluster, tmp_path: Path, caught: Callable[[], str]
 ) -> None:
-    sums = kill_halfway(cluster, tmp_path, lambda: cluster.client.get(*paused_sums(tmp_path, "sum")))
+    sums = kill_halfway(cluster, tmp_path, lambda: cluster.client.get(*paused_sums(tmp_path)))
     assert sum(sums) == sum(ALL_ROWS)
     assert "the computation starts over" in caught()
 
 
 @pytest.mark.full_program
 def test_rows_are_not_appended_twice(cluster: Cluster, tmp_path: Path) -> None:
-    graph, appends = paused_sums(tmp_path, "to_sql")
+    graph, appends = paused_sums(tmp_path)
+    file = fsspec.open(str(tmp_path / "sums.csv"), "a")
+    for key in appends:
+        graph[key] = Task(key, _write_csv, Task(None, lambda total: pd.DataFrame([total]), graph[key]), file)
     last = dask.delayed(len)([Delayed(key, {key: graph[key]} | graph) for key in appends])
     with pytest.raises(StarlingError, match="gave a different output"):
         kill_halfway(cluster, tmp_path, lambda: last.compute(scheduler=cluster.client))

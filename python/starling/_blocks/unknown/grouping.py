@@ -14,8 +14,8 @@ from collections.abc import Collection, Hashable
 from typing import Final, NamedTuple
 
 from starling._blocks.unknown.tasks import Tasks
-from starling._dask_compat.effects import Effect
 from starling._dask_compat.graphs import INLINE_BYTES_MAX, DataNode
+from starling._dask_compat.known_functions import Access
 from starling._graph.graph import Key, layer_of
 from starling._graph.retry_safety import may_follow_unknown
 
@@ -75,9 +75,9 @@ class Grouper:
                 return False
         return not self._graph.has_retries
 
-    def _effect_if_known(self, key: Key) -> Effect | None:
+    def _access_if_known(self, key: Key) -> Access | None:
         described = self._tasks.describe(key) if key in self._available else None
-        return described.effect if described is not None and described.is_known else None
+        return described.access if described is not None and described.is_known else None
 
     def _find_later(self, unknown: Key) -> list[Key]:
         """The dependents up to the first one in which all paths meet, or none."""
@@ -94,8 +94,8 @@ class Grouper:
             # With one task of each layer, a group stays within its block.
             if self._gathers(key) or any(key[0] == step[0] for step in later):
                 break
-            effect = self._effect_if_known(key)
-            if effect is None or not may_follow_unknown(self._graph, key, effect):
+            access = self._access_if_known(key)
+            if access is None or not may_follow_unknown(self._graph, key, access):
                 break
             later.append(key)
             if not pending:
@@ -129,8 +129,8 @@ class Grouper:
             return False
         if not all(dependent in steps for dependent in self._tasks.dependents[key]):
             return False
-        effect = self._effect_if_known(key)
-        return effect is Effect.COMPUTES or (effect is Effect.READS and may_read)
+        access = self._access_if_known(key)
+        return access is Access.NONE or (access is Access.READS and may_read)
 
     def _gathers(self, key: Key) -> bool:
         sources = self._tasks.inputs[key]

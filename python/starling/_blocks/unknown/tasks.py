@@ -10,16 +10,17 @@ from typing import NamedTuple
 from starling._blocks.graph.program_layers import ProgramLayer
 from starling._blocks.graph.purity import is_known_call
 from starling._blocks.program import Program, run_program
-from starling._dask_compat.effects import Effect, EffectFinder
 from starling._dask_compat.flat_tasks import FlatTask, Kind, flatten_task
 from starling._dask_compat.graphs import TASK_CLASSES, Alias
+from starling._dask_compat.known_functions import Access
 from starling._dask_compat.lazy_tasks import LayerTask, LazyTask
+from starling._dask_compat.task_access import AccessFinder
 from starling._graph.graph import Key, TaskGraph, layer_of
 
 
 class Described(NamedTuple):
     task: FlatTask
-    effect: Effect
+    access: Access
     is_known: bool
     """True if it changes none of its inputs."""
 
@@ -29,7 +30,7 @@ class Tasks:
 
     def __init__(self, graph: TaskGraph) -> None:
         self.graph = graph
-        self._effects = EffectFinder()
+        self._accesses = AccessFinder()
         self._described: dict[Key, Described | None] = {}
 
     def describe(self, key: Key) -> Described | None:
@@ -45,10 +46,10 @@ class Tasks:
         task = flatten_task(node.expand() if isinstance(node, LazyTask) else node)
         if task is None:
             return None
-        effect = self._effects.of_value(task.literals)
-        if effect is Effect.WRITES:
+        access = self._accesses.of_value(task.literals)
+        if access is Access.WRITES:
             return None
-        return Described(task, effect, effect is not Effect.UNKNOWN and _changes_nothing(task))
+        return Described(task, access, access is not Access.UNKNOWN and _changes_nothing(task))
 
     def unknown_layers(self) -> set[Hashable]:
         """One task stands for its layer. That only chooses where to look: each step of a group is examined."""

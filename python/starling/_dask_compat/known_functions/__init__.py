@@ -1,8 +1,8 @@
 """One record for each function that Starling knows. What has no record may do anything.
 
-Fusion, second copies, resuming and `explain` all read these records. That of a function with a native rule stands
-beside the rule, in `_blocks/rules/`. Those of readers and writers are in `file_functions.py`, since resuming needs them
-without NumPy, and those that frames share with arrays in `operators.py`.
+Fusion, second copies, restarts, waits for stores, resuming and `explain` all read these records. That of a function
+with a native rule stands beside the rule, in `_blocks/rules/`. Those of readers and writers are in `file_functions.py`,
+since resuming needs them without NumPy, and those that frames share with arrays in `operators.py`.
 This package imports neither Dask nor NumPy.
 """
 
@@ -16,6 +16,8 @@ from starling._dask_compat.known_functions.record import (
     Rounding,
     Rule,
     Source,
+    Waiting,
+    Writing,
 )
 from starling._dask_compat.known_functions.registry import (
     UFUNC,
@@ -23,6 +25,7 @@ from starling._dask_compat.known_functions.registry import (
     all_records,
     find_function,
     known_name,
+    record_by_name,
     record_of,
     register,
     register_with_numpy,
@@ -39,6 +42,8 @@ __all__ = [
     "Rounding",
     "Rule",
     "Source",
+    "Waiting",
+    "Writing",
     "add_rule",
     "all_records",
     "computing_functions",
@@ -46,6 +51,7 @@ __all__ = [
     "find_function",
     "known_name",
     "operators",
+    "record_by_name",
     "record_of",
     "register",
     "register_with_numpy",

@@ -5,7 +5,7 @@ None has a native rule. They get the user's functions as arguments, and those ha
 
 from __future__ import annotations
 
-from starling._dask_compat.known_functions.record import KnownFunction
+from starling._dask_compat.known_functions.record import Access, KnownFunction, Waiting
 from starling._dask_compat.known_functions.registry import register
 
 
@@ -169,18 +169,24 @@ _register(
 _register(
     "starling:SortGroups.operation",
     "starling:_convert_table",
-    "starling:_read_categories",
-    "starling:_read_part",
     "starling:assign_targets",
     "starling:block_to_arrow",
     "starling:categories_to_arrow",
     "starling:frame_to_arrow",
     "starling:mark_intermediate",
     "starling:real_dtypes_to_arrow",
-    "starling:run_branches",
-    "starling:run_program",
     "starling:shuffle_write",
     "starling:to_arrow",
+)
+
+# Starling's runners of fused tasks. The functions of the first two are among their arguments, and those of the others
+# may be pickled.
+register(
+    KnownFunction("starling:run_branches", waiting=Waiting.IN_STEPS),
+    KnownFunction("starling:run_program", waiting=Waiting.IN_STEPS),
+    KnownFunction("starling:FusedSteps", access=Access.UNKNOWN, waiting=Waiting.IN_STEPS),
+    KnownFunction("starling:run_batch", access=Access.UNKNOWN, waiting=Waiting.IN_STEPS),
+    KnownFunction("starling:run_template", access=Access.UNKNOWN, waiting=Waiting.IN_STEPS),
 )
 
 # The members of flox's aggregations.

@@ -1,7 +1,8 @@
 """`KnownFunction`: all that Starling knows about a function that tasks call.
 
-Three questions are separate. Does a call change its arguments? Does it read or write outside of its process? And may it
-be repeated? The record answers the first two. For a read, the third depends on the source.
+These questions are separate. Does a call change its arguments? Does it read, write or append outside of its process?
+May it wait for a store? And may it be repeated? The record answers all but the last, which for a read depends on the
+source.
 """
 
 from __future__ import annotations
@@ -11,13 +12,45 @@ import enum
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from starling._dask_compat.remote_access import RemoteFunction
 
-class Access(enum.Enum):
-    """What a function itself does outside of its process. The functions among its arguments have their own records."""
 
-    NONE = enum.auto()
-    READS = enum.auto()
-    WRITES = enum.auto()
+class Access(enum.IntEnum):
+    """What a function itself does outside of its process. The functions among its arguments have their own records.
+
+    That of a task is the largest of its functions.
+    """
+
+    NONE = 0
+    READS = 1
+    UNKNOWN = 2
+    """It may do anything. So may each function without a record."""
+    WRITES = 3
+
+
+class Writing(enum.Enum):
+    """What a writer does to its target, and so what happens if it runs twice."""
+
+    NEW_FILE = enum.auto()
+    """It replaces a whole file, which its graph does not read."""
+    IN_PLACE = enum.auto()
+    """It changes a part of an array, which any function of its graph may read."""
+    APPENDS = enum.auto()
+    """It may add rows to a file or a table. A second run would double them."""
+
+
+class Waiting(enum.Enum):
+    """Whether a call may wait for a store without a slot. Any other runs on the main thread of its process."""
+
+    NEVER = enum.auto()
+    FOR_STORE = enum.auto()
+    """It leads to its `store_call`, whose hook sends a call that is not known to be safe to the main thread."""
+    WITH_DASKS_ENGINE = enum.auto()
+    """The same, for an object whose `engine` is one of Dask's."""
+    AS_FIRST_ARGUMENT = enum.auto()
+    """It calls its first argument, whose record decides."""
+    IN_STEPS = enum.auto()
+    """It runs the steps of a task, and decides for each of their functions."""
 
 
 class Source(enum.Enum):
@@ -71,8 +104,13 @@ class KnownFunction:
     access: Access = Access.NONE
     source: Source | None = None
     """Set for all and only readers."""
+    writing: Writing = Writing.NEW_FILE
+    """Only for a writer."""
     writer: str | None = None
     """For a writer of a library: the methods whose tasks call it, as messages name them."""
+    waiting: Waiting = Waiting.NEVER
+    store_call: RemoteFunction | None = None
+    """The function, itself or one that it calls, around which a worker gives up the task's slot."""
     feeds_parser: bool = False
     """True if it takes a function such as `pandas.read_csv`, and gives it bytes or an open file, never a path."""
     role: Role = Role.OTHER

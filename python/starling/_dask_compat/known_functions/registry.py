@@ -74,6 +74,13 @@ def known_name(function: object) -> str | None:
     return None if record is None else record.name
 
 
+def record_by_name(function: object) -> KnownFunction | None:
+    """Like :func:`record_of`, but trusts the name, since a function that has travelled by value has no identity. This
+    looks up no attribute of a user's object, and loads no rules."""
+    named = function if type(function) is types.FunctionType else type(function)
+    return _records.get(f"{str(named.__module__).partition('.')[0]}:{named.__qualname__}")
+
+
 def record_of(function: Any) -> KnownFunction | None:
     """The record of a function, a class, or an instance of a known class. A partial or composed function has none, and
     neither has a wrapper that has taken a known name."""
@@ -114,7 +121,7 @@ def _record_of_member(function: object) -> KnownFunction | None:
         return record
     # The wrapper of a writer, or the method of its subclass, still writes. Nothing else is known of it.
     if record.access is Access.WRITES:
-        return KnownFunction(record.name, access=Access.WRITES, writer=record.writer)
+        return KnownFunction(record.name, access=Access.WRITES, writing=record.writing, writer=record.writer)
     return None
 
 

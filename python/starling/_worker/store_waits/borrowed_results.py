@@ -12,9 +12,10 @@ import weakref
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from starling._dask_compat.effects import Effect, EffectFinder
 from starling._dask_compat.foreign_sources import is_foreign_source
+from starling._dask_compat.known_functions import Access
 from starling._dask_compat.sources import class_name
+from starling._dask_compat.task_access import AccessFinder
 from starling._protocol import ownership
 from starling._worker.store_waits import waiting
 
@@ -33,7 +34,7 @@ def call_step(function: Callable[..., Any], /, *args: object, **kwargs: object) 
     functions = [function]
     for argument in *args, *kwargs.values():
         functions += _find_functions(argument, _ARGUMENTS_DEPTH_MAX)
-    if EffectFinder().of_value(functions) >= Effect.UNKNOWN:
+    if AccessFinder().of_value(functions) >= Access.UNKNOWN:
         _protect(holder)
     return holder.pop()
 

@@ -7,7 +7,8 @@ import types
 from collections.abc import Callable
 
 from starling._core import task_context
-from starling._dask_compat import import_hooks, patching, remote_access
+from starling._dask_compat import import_hooks, patching
+from starling._dask_compat.known_functions import file_functions
 from starling._dask_compat.remote_access import RemoteFunction
 from starling._protocol import main_thread
 from starling._worker.store_waits import clients, raster_options, shared_stores
@@ -15,7 +16,7 @@ from starling._worker.store_waits import clients, raster_options, shared_stores
 
 @functools.cache
 def install() -> None:
-    for target in remote_access.FUNCTIONS:
+    for target in file_functions.STORE_CALLS:
         import_hooks.optimize_after_import(target.module, functools.partial(_wrap, target))
     clients.install()
     shared_stores.install()

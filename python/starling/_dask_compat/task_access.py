@@ -1,4 +1,4 @@
-"""Tells what a task does besides computing, from the functions that it calls or is given."""
+"""Finds the `Access` of a task, from the records of the functions that it calls or is given."""
 
 from __future__ import annotations
 
@@ -16,17 +16,6 @@ from starling._dask_compat.lazy_tasks import BatchTask, ChainTask, LayerTask
 from starling._dask_compat.sources import Repeat, class_name, repeat_for
 from starling._protocol import serialization
 
-
-class Effect(enum.IntEnum):
-    """That of a task is the largest of its functions."""
-
-    COMPUTES = 0
-    READS = 1
-    UNKNOWN = 2
-    WRITES = 3
-
-
-_EFFECTS: Final = {Access.NONE: Effect.COMPUTES, Access.READS: Effect.READS, Access.WRITES: Effect.WRITES}
 _DATA_MODULES: Final = ("datetime", "decimal", "flox", "numpy", "pandas", "pyarrow._compute", "pyarrow.lib", "zoneinfo")
 """The objects of these modules, and of those below them, are only data."""
 _DATA_CLASSES: Final = (bytearray, complex, range, type(...), enum.Enum)
@@ -36,14 +25,14 @@ _ENGINES: Final = ("ArrowDatasetEngine", "ArrowORCEngine")
 _LEAVES: Final = frozenset((*serialization.PLAIN, slice))
 
 
-class EffectFinder:
+class AccessFinder:
     """Examines each layer's pattern, function and container once."""
 
     def __init__(self) -> None:
         # Each entry keeps its object alive, so that the id stays its own.
-        self._by_id: dict[int, tuple[Effect, Any]] = {}
+        self._by_id: dict[int, tuple[Access, Any]] = {}
 
-    def of_task(self, node: Any) -> Effect:
+    def of_task(self, node: Any) -> Access:
         if type(node) in (BatchTask, ChainTask):
             return max(map(self.of_task, node.tasks))
         if type(node) is LayerTask and (pattern := node.layer.pattern) is not None and pattern.are_variables_immutable:
@@ -51,31 +40,31 @@ class EffectFinder:
         try:
             task, _ = flatten_with_keys(node.expand() if type(node) is LayerTask else node)
         except ValueError:
-            return Effect.WRITES
+            return Access.WRITES
         return self._of_values(task.literals)
 
-    def _of_values(self, values: Iterable[Any]) -> Effect:
+    def _of_values(self, values: Iterable[Any]) -> Access:
         objects = [value for value in values if type(value) not in _LEAVES]
         # A program has the same functions for each of its blocks.
         distinct = dict(zip(map(id, objects), objects, strict=True)).values()
-        effect = max(map(self.of_value, distinct), default=Effect.COMPUTES)
-        if effect is Effect.UNKNOWN:
+        access = max(map(self.of_value, distinct), default=Access.NONE)
+        if access is Access.UNKNOWN:
             others = [value for value in objects if not _is_pandas_parser(value)]
             # A parser that no known function feeds may read any path.
             if 0 < len(objects) - len(others) <= sum(map(_feeds_parser, others)):
                 return max(map(self.of_value, others))
-        return effect
+        return access
 
-    def of_value(self, value: Any) -> Effect:
+    def of_value(self, value: Any) -> Access:
         if type(value) is tuple and _LEAVES.issuperset(map(type, value)):
-            return Effect.COMPUTES
+            return Access.NONE
         if (entry := self._by_id.get(id(value))) is None:
             # A container may contain itself.
-            self._by_id[id(value)] = Effect.UNKNOWN, value
+            self._by_id[id(value)] = Access.UNKNOWN, value
             entry = self._by_id[id(value)] = self._examine(value), value
         return entry[0]
 
-    def _examine(self, value: Any) -> Effect:
+    def _examine(self, value: Any) -> Access:
         kind = type(value)
         if kind is dict:
             return self._of_values(value.values())
@@ -89,48 +78,48 @@ class EffectFinder:
             return self._of_values(vars(value).values())
         return self._of_function(value) if callable(value) else self._of_object(value)
 
-    def _of_function(self, function: Any) -> Effect:
+    def _of_function(self, function: Any) -> Access:
         record = record_of(function) or record_of(_defining_method(function))
         if record is not None:
-            return _EFFECTS[record.access]
-        return Effect.COMPUTES if _is_data_type(function) else Effect.UNKNOWN
+            return record.access
+        return Access.NONE if _is_data_type(function) else Access.UNKNOWN
 
-    def _of_object(self, value: Any) -> Effect:
-        return Effect.COMPUTES
+    def _of_object(self, value: Any) -> Access:
+        return Access.NONE
 
 
-class SourceFinder(EffectFinder):
+class SourceFinder(AccessFinder):
     """Judges a read by its source, and not by its function. `READS` means that a second copy of the task is both safe
     and the only cure for a stall. Any other source is `UNKNOWN`, as is a lock, or an object of the user's."""
 
-    def _of_function(self, function: Any) -> Effect:
+    def _of_function(self, function: Any) -> Access:
         record = record_of(function)
         if record is None or record.access is not Access.READS:
             return super()._of_function(function)
         if record.source not in (Source.PARQUET_PARTS, Source.ORC_PARTS):
             # Its source is among the other values of the task.
-            return Effect.COMPUTES
+            return Access.NONE
         members = dict(vars(function))
         engine = members.pop("engine", None)
         if getattr(engine, "__name__", None) not in _ENGINES or not engine.__module__.startswith("dask."):
-            return Effect.UNKNOWN
+            return Access.UNKNOWN
         return self._of_values(members.values())
 
-    def _of_object(self, value: Any) -> Effect:
+    def _of_object(self, value: Any) -> Access:
         if repeat_for(value) is Repeat.TASK:
-            return Effect.READS
+            return Access.READS
         if class_name(value) == "numpy.ndarray" and value.dtype.hasobject:
-            return Effect.UNKNOWN
+            return Access.UNKNOWN
         if class_name(value) in _PARQUET_OPTIONS:
-            return Effect.COMPUTES
+            return Access.NONE
         module = f"{type(value).__module__}."
         is_data = isinstance(value, _DATA_CLASSES) or any(module.startswith(f"{name}.") for name in _DATA_MODULES)
         # These modules also have classes of open files.
         if is_data and not hasattr(type(value), "close"):
-            return Effect.COMPUTES
+            return Access.NONE
         if isinstance(value, tuple) and module.startswith(("dask.", "starling.")):
             return self._of_values(value)
-        return Effect.UNKNOWN
+        return Access.UNKNOWN
 
 
 def _is_pandas_parser(value: object) -> bool:
