@@ -30,11 +30,3 @@ def hdf5_extension(package: str) -> Iterator[str]:
         return
     with importlib.import_module("h5py._objects").phil:
         yield str(importlib.import_module("h5py.defs").__file__)
-
-
-def deflate_extension() -> str | None:
-    """The path of the module that has libdeflate, if its package is installed."""
-    try:
-        return importlib.import_module("deflate._deflate").__file__
-    except ImportError:
-        return None

@@ -133,7 +133,10 @@ def test_each_index_of_chunks_with_missing_and_unfiltered_ones(tmp_path, limits)
 
 @pytest.mark.parametrize("value", [0, 1, 255])
 @pytest.mark.parametrize("length", [1, 2, 2049, 131_070])
-def test_the_checksum_is_that_of_hdf5_at_the_edges_of_its_modulus(value, length):
+@pytest.mark.parametrize("uses_numcodecs", [True, False])
+def test_the_checksum_is_that_of_hdf5_at_the_edges_of_its_modulus(value, length, uses_numcodecs, monkeypatch):
+    if not uses_numcodecs:
+        monkeypatch.setattr(codecs, "is_installed", lambda package: False)
     with h5py.File(io.BytesIO(), "w") as file:
         variable = file.create_dataset("v", data=np.full(length, value, "u1"), chunks=length, fletcher32=True)
         _, stored = variable.id.read_direct_chunk((0,))

@@ -305,6 +305,15 @@ def test_a_damaged_chunk_raises_zarr_pythons_error(compressor, damage, tmp_path)
         assert check_exact(da.core.getter, array, (slice(None),))
 
 
+@pytest.mark.parametrize("has_deflate", [True, False])
+@pytest.mark.parametrize("suffix", [bytes(range(9)), numcodecs.GZip().encode(b"more")], ids=["garbage", "member"])
+def test_a_gzip_chunk_that_goes_on_after_its_values_is_declined(has_deflate, suffix, monkeypatch):
+    monkeypatch.setattr(codecs, "is_installed", lambda package: has_deflate)
+    stored = np.frombuffer(numcodecs.GZip().encode(bytes(900)) + suffix, "u1")
+    with pytest.raises(Declined):
+        codecs.decode([codecs.Filter("gzip")], InMemory(stored), np.empty(900, "u1"))
+
+
 @pytest.mark.parametrize("kind", ["local", "obstore"])
 @pytest.mark.parametrize("fault", ["values", "key"])
 def test_a_reader_of_zarr_checks_its_first_block(kind, fault, tmp_path, monkeypatch):
@@ -383,10 +392,10 @@ def test_a_request_that_stalls_is_repeated_and_then_cancelled(faults, tmp_path, 
     assert all(ended.acquire(timeout=60) for _ in faults)
 
 
-@pytest.mark.parametrize("has_libdeflate", [True, False])
-def test_reads_of_netcdf_give_what_xarray_gives(has_libdeflate, tmp_path, monkeypatch):
-    if not has_libdeflate:
-        monkeypatch.setattr(codecs, "_libdeflate", lambda: None)
+@pytest.mark.parametrize("has_codec_packages", [True, False])
+def test_reads_of_netcdf_give_what_xarray_gives(has_codec_packages, tmp_path, monkeypatch):
+    if not has_codec_packages:
+        monkeypatch.setattr(codecs, "is_installed", lambda package: package not in ("deflate", "numcodecs"))
     numbers = itertools.count()
 
     def case(rng):

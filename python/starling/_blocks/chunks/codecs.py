@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import functools
 import importlib.util
 import sys
@@ -16,11 +15,12 @@ from numpy.typing import NDArray
 from starling._blocks.chunks.stored_bytes import DAMAGED, Bytes, InMemory, Stored
 from starling._blocks.decline import Declined, require
 from starling._blocks.engine import library
-from starling._dask_compat import stored_arrays
 from starling.errors import FutureCancelledError
 
 CHECKSUMS: Final = ("adler32", "crc32", "crc32c", "fletcher32", "jenkins_lookup3")
 CHECKSUM_BYTES: Final = 4
+_GZIP_TRAILER_BYTES: Final = 8
+_GZIP_WINDOW_BITS: Final = 16 + zlib.MAX_WBITS
 _FLETCHER_MODULUS: Final = 65535
 _FLETCHER_ROW: Final = 1024
 
@@ -53,6 +53,8 @@ def decode(filters: Sequence[Filter], stored: Stored, target: Bytes) -> None:
             size = sizes[number]
             if step.name == "fletcher32":
                 data = _verify_fletcher32(data)
+            elif step.name in ("gzip", "zlib") and size is not None:
+                data = _inflate(step, data, size)
             elif step.name in _DECODERS and size is not None:
                 decoded = np.empty(size, np.uint8) if number else target
                 _DECODERS[step.name](step, data, decoded)
@@ -112,7 +114,7 @@ def _decode_bz2(_: Filter, data: Bytes, target: Bytes) -> None:
     # Python may be built without it.
     import bz2
 
-    _decode_stream(bz2.BZ2Decompressor(), data, target)
+    target[:] = _decompress_stream(bz2.BZ2Decompressor(), data, len(target))
 
 
 def _decode_zstd(_: Filter, data: Bytes, target: Bytes) -> None:
@@ -139,42 +141,27 @@ def _zstd_content_size(data: Bytes) -> int | None:
     return _number_at(data, 6 - is_single_segment, field_size) + 256 * (field_size == 2)
 
 
-def _decode_stream(decompressor: Any, data: Bytes, target: Bytes) -> None:
-    InMemory(_as_bytes(decompressor.decompress(data, len(target) + 1))).read_into(target)
-    require(decompressor.eof and not decompressor.unused_data, DAMAGED)
+def _decompress_stream(decompressor: Any, data: Bytes, size: int) -> Bytes:
+    decoded = decompressor.decompress(data, size + 1)
+    require(len(decoded) == size and decompressor.eof and not decompressor.unused_data, DAMAGED)
+    return _as_bytes(decoded)
 
 
-def _inflate(step: Filter, data: Bytes, target: Bytes) -> None:
-    deflate = _libdeflate()
-    state = None if deflate is None else deflate.libdeflate_alloc_decompressor()
-    if deflate is None or not state:
-        return _decode_stream(zlib.decompressobj(15 if step.name == "zlib" else 31), data, target)
-    used = ctypes.c_size_t()
-    try:
-        inflate = getattr(deflate, f"libdeflate_{step.name}_decompress_ex")
-        status = inflate(state, data.ctypes.data, len(data), target.ctypes.data, len(target), ctypes.byref(used), None)
-    finally:
-        deflate.libdeflate_free_decompressor(state)
-    require(status == 0 and used.value == len(data), DAMAGED)
+def _inflate(step: Filter, data: Bytes, size: int) -> Bytes:
+    """The package `deflate` is two to three times as fast as zlib. Neither decodes into a given array."""
+    if not is_installed("deflate"):
+        window_bits = zlib.MAX_WBITS if step.name == "zlib" else _GZIP_WINDOW_BITS
+        return _decompress_stream(zlib.decompressobj(window_bits), data, size)
+    import deflate
 
-
-@functools.cache
-def _libdeflate() -> ctypes.CDLL | None:
-    """That of the package `deflate`, or else the system's. It is twice as fast as zlib. The package's own functions
-    cannot decode into an array."""
-    pointer = ctypes.c_void_p
-    size = ctypes.c_size_t
-    for path in filter(None, (stored_arrays.deflate_extension(), "libdeflate.so.0")):
-        try:
-            deflate = ctypes.CDLL(path)
-            deflate.libdeflate_alloc_decompressor.restype = pointer
-            deflate.libdeflate_free_decompressor.argtypes = (pointer,)
-            for function in deflate.libdeflate_zlib_decompress_ex, deflate.libdeflate_gzip_decompress_ex:
-                function.argtypes = pointer, pointer, size, pointer, size, pointer, pointer
-        except (OSError, AttributeError):
-            continue
-        return deflate
-    return None
+    if step.name == "zlib":
+        decoded = deflate.zlib_decompress(data.data, size)
+    else:
+        decoded = deflate.gzip_decompress(data.data, size)
+        # It stops after the first member of a gzip file, whereas numcodecs reads on. A member ends with its CRC-32.
+        require(_number_at(data, len(data) - _GZIP_TRAILER_BYTES, CHECKSUM_BYTES) == deflate.crc32(decoded), DAMAGED)
+    require(len(decoded) == size, DAMAGED)
+    return _as_bytes(decoded)
 
 
 def _unshuffle(step: Filter, planes: Bytes, target: Bytes) -> None:
@@ -195,7 +182,13 @@ def _unshuffle(step: Filter, planes: Bytes, target: Bytes) -> None:
 def _verify_fletcher32(data: Bytes) -> Bytes:
     """Returns the data without the checksum at its end."""
     content = data[:-CHECKSUM_BYTES]
-    require(len(content) and _fletcher32(content) == _number_at(data, len(content), CHECKSUM_BYTES), DAMAGED)
+    require(len(content), DAMAGED)
+    if is_installed("numcodecs"):
+        import numcodecs
+
+        return _as_bytes(numcodecs.Fletcher32().decode(data))
+    # netCDF4 does not bring numcodecs.
+    require(_fletcher32(content) == _number_at(data, len(content), CHECKSUM_BYTES), DAMAGED)
     return content
 
 
@@ -225,10 +218,8 @@ def _fold_swapped(total: int) -> int:
 _DECODERS: Final[dict[str, Callable[[Filter, Bytes, Bytes], None]]] = {
     "blosc": _decode_blosc,
     "bz2": _decode_bz2,
-    "gzip": _inflate,
     "lz4": _decode_lz4,
     "shuffle": _unshuffle,
-    "zlib": _inflate,
     "zstd": _decode_zstd,
 }
 """Each fills a target of the decoded size."""

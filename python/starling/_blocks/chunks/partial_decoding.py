@@ -66,7 +66,10 @@ def _read_pages(stored: Stored, chunk: NDArray[Any], index: Sequence[AxisIndex])
 def _decode_blosc_blocks(
     filters: Sequence[Filter], stored: Stored, chunk: NDArray[Any], index: Sequence[AxisIndex]
 ) -> None:
-    """After its header, Blosc has the offset of each block. A block with a header of its own is a valid chunk."""
+    """After its header, Blosc has the offset of each block. A block with a header of its own is a valid chunk.
+
+    numcodecs decodes only whole chunks, so each needed block is made into one. `decisions.md` has what that saves.
+    """
     target = codecs.bytes_of(chunk)
     header = _BloscHeader(*_BLOSC_HEADER.unpack(stored.section(0, _BLOSC_HEADER.size).read().data))
     require(header.decoded_size == len(target) and header.stored_size == stored.size, DAMAGED)
