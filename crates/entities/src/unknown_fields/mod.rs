@@ -59,7 +59,8 @@ impl UnknownFields {
         }
         missing.sort_by(|left, right| left.path.cmp(&right.path));
         // A field may also be missing because the program reads it under an alias, or does not write it. Keeping that
-        // would bring an outdated value back. Only a field that is ignored can have a value of no type.
+        // would bring an outdated value back. To tell these apart, the field gets a value that fits no type. If the
+        // state still decodes, the program has skipped the field without reading it.
         let is_ignored = |fields: &[UnknownField]| decodes(&insert(encoded, fields, |_| Some(value_of_no_type())));
         UnknownFields(select(missing, is_ignored))
     }
