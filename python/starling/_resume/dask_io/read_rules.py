@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from starling._dask_compat.known_functions import Source, file_functions
 from starling._resume.dask_io import zarr_layout
 from starling._resume.dask_io.location import Location, NoStampError, submission, visible_name
-from starling._resume.fingerprints.rules import COMPUTED, Call, Effect, NotResumableError
+from starling._resume.fingerprints.rules import COMPUTED, Call, FileAccess, NotResumableError
 
 if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
@@ -87,24 +87,24 @@ def describe_open_file(file: Any) -> Any:
     return location, "b" in file.mode, file.compression, file.encoding, file.errors, file.newline
 
 
-def _read_open_file(job: JournalRun, call: Call) -> Effect | None:
+def _read_open_file(job: JournalRun, call: Call) -> FileAccess | None:
     files = list(filter(is_open_file, call.args))
     if len(files) != 1:
         return None
     args = [describe_open_file(it) if it is files[0] else it for it in call.args]
-    return Effect(without_computed(args, call.kwargs), _stamp(job, Location.of(files[0].path, files[0].fs)))
+    return FileAccess(without_computed(args, call.kwargs), _stamp(job, Location.of(files[0].path, files[0].fs)))
 
 
-def _parse_csv(job: JournalRun, call: Call) -> Effect | None:
+def _parse_csv(job: JournalRun, call: Call) -> FileAccess | None:
     """Each task has the first rows of the first file, and uses only their types."""
     head: Any = call.kwargs.get("head")
     if not hasattr(head, "iloc"):
         return None
     empty = once_per_submission("head", head, lambda: head.iloc[:0].copy())
-    return Effect(without_computed(call.args, {**call.kwargs, "head": empty}))
+    return FileAccess(without_computed(call.args, {**call.kwargs, "head": empty}))
 
 
-def _read_json(job: JournalRun, call: Call) -> Effect | None:
+def _read_json(job: JournalRun, call: Call) -> FileAccess | None:
     """Each task has the paths of all files as a dtype, and uses that only for the column of paths."""
     if len(call.args) > 6 and not call.args[4]:
         call = call._replace(args=[*call.args[:6], None, *call.args[7:]])
@@ -130,7 +130,7 @@ def _describe_lazy_file(job: JournalRun, file: Any) -> Any:
 # Parquet.
 
 
-def _read_parquet(job: JournalRun, call: Call) -> Effect:
+def _read_parquet(job: JournalRun, call: Call) -> FileAccess:
     (parts,) = call.args
     if parts is COMPUTED:
         raise NotResumableError("another task chooses the files of read_parquet")
@@ -138,7 +138,7 @@ def _read_parquet(job: JournalRun, call: Call) -> Effect:
     paths = [piece if isinstance(piece := part["piece"], str) else piece[0] for part in parts]
     files = [Location.of(path, call.function.fs) for path in paths]
     options = {**vars(call.function), "fs": None}
-    return Effect((options, parts, *map(describe_location, files)), [_stamp(job, file) for file in files])
+    return FileAccess((options, parts, *map(describe_location, files)), [_stamp(job, file) for file in files])
 
 
 def _describe_fragment(job: JournalRun, wrapper: Any) -> Any:
@@ -186,14 +186,14 @@ def identify_zarr_array(array: Any, folder: Location) -> object:
     return _HashedOnce((describe_location(folder), zarr_layout.describe_array(array)))
 
 
-def _read_block(job: JournalRun, call: Call) -> Effect | None:
+def _read_block(job: JournalRun, call: Call) -> FileAccess | None:
     if len(call.args) < 2 or call.args[0] is COMPUTED or (source := find_zarr_source(call.args[0])) is None:
         return None
     index = call.args[1]
     identity = source.identity, without_computed(call.args[1:], call.kwargs)
     if source.folder and source.keeps_index and (chunks := zarr_layout.select_chunks(source.array, index)) is not None:
-        return Effect((identity, chunks.ranges), job.files.stamp_inputs(source.folder, chunks.names))
-    return Effect((identity, source.array.shape), _stamp_all_chunks(job, source))
+        return FileAccess((identity, chunks.ranges), job.files.stamp_inputs(source.folder, chunks.names))
+    return FileAccess((identity, source.array.shape), _stamp_all_chunks(job, source))
 
 
 def _stamp_all_chunks(job: JournalRun, source: ZarrSource) -> Any:
@@ -218,7 +218,7 @@ def _describe_zarr_array(job: JournalRun, array: Any) -> Any:
     return source.identity, array.shape, dict(array.attrs), _stamp_all_chunks(job, source)
 
 
-_BY_SOURCE: Final[dict[Source | None, Callable[[JournalRun, Call], Effect | None]]] = {
+_BY_SOURCE: Final[dict[Source | None, Callable[[JournalRun, Call], FileAccess | None]]] = {
     Source.ARRAY: _read_block,
     Source.OPEN_FILE: _read_open_file,
     Source.PARQUET_PARTS: _read_parquet,

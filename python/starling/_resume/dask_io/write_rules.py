@@ -12,7 +12,7 @@ from starling._resume.dask_io.location import Location
 from starling._resume.dask_io.outputs import NO_RECORD, Files, NumberedFiles, PartitionedFiles, ZarrChunks
 from starling._resume.dask_io.read_rules import describe_location, without_computed
 from starling._resume.fingerprints import rules
-from starling._resume.fingerprints.rules import COMPUTED, Call, Effect
+from starling._resume.fingerprints.rules import COMPUTED, Call, FileAccess
 
 if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 _ARROW_ENGINE: Final = "dask:ArrowDatasetEngine"
 
 
-def _store_block(job: JournalRun, call: Call) -> Effect | None:
+def _store_block(job: JournalRun, call: Call) -> FileAccess | None:
     """For `da.store` into a Zarr array, on which all kinds of `to_zarr` are built."""
     from dask.array.optimization import fuse_slice
 
@@ -44,7 +44,7 @@ def _store_block(job: JournalRun, call: Call) -> Effect | None:
     identity = target, chunks.ranges, options
     # With `return_stored`, the result may be the array, which holds the credentials of its store.
     is_verifiable = chunks.are_whole and not arguments["return_stored"]
-    return Effect(identity, outputs=ZarrChunks(source.folder, chunks.names, is_verifiable))
+    return FileAccess(identity, outputs=ZarrChunks(source.folder, chunks.names, is_verifiable))
 
 
 def _in_first_run(job: JournalRun, folder: Location) -> Location:
@@ -55,17 +55,17 @@ def _in_first_run(job: JournalRun, folder: Location) -> Location:
     return Location(first.relocation.earlier_path(folder.path))
 
 
-def _write_parquet(job: JournalRun, call: Call) -> Effect:
+def _write_parquet(job: JournalRun, call: Call) -> FileAccess:
     writer, (frame, (number,)) = call.function, call.args
     name = parquet_file_name(writer.name_function, number + writer.i_offset)
     folder, is_known = Location.of(writer.path, writer.fs), name_of(writer.engine) == _ARROW_ENGINE
     outputs = PartitionedFiles(folder, (), is_known) if writer.partition_on else Files(folder, [name], is_known)
     options = {**vars(writer), "fs": None, "path": None, "name_function": None, "i_offset": None}
     identity = describe_location(_in_first_run(job, folder)), name, number == 0, options, without_computed([frame], {})
-    return Effect(identity, outputs=outputs)
+    return FileAccess(identity, outputs=outputs)
 
 
-def _write_parquet_with_manifest(job: JournalRun, call: Call) -> Effect:
+def _write_parquet_with_manifest(job: JournalRun, call: Call) -> FileAccess:
     """For the task of `_shuffle/frames/stale_files.py`, whose folder is another in each run."""
     writer, frame, number, manifest_folder = call.args
     effect = _write_parquet(job, Call(writer, (frame, (number,)), {}))
@@ -78,16 +78,16 @@ def parquet_file_name(name_function: Any, number: int) -> str:
     return f"part.{number}.parquet" if name_function is None else str(name_function(number))
 
 
-def _apply(job: JournalRun, call: Call) -> Effect | None:
+def _apply(job: JournalRun, call: Call) -> FileAccess | None:
     is_metadata = bool(call.args) and name_of(call.args[0]) == f"{_ARROW_ENGINE}.write_metadata"
-    return Effect("_metadata", outputs=NO_RECORD) if is_metadata else None
+    return FileAccess("_metadata", outputs=NO_RECORD) if is_metadata else None
 
 
-def _close_store(job: JournalRun, call: Call) -> Effect | None:
-    return Effect("close", outputs=NO_RECORD) if type(call.args[-1]).__name__ == "ZarrStore" else None
+def _close_store(job: JournalRun, call: Call) -> FileAccess | None:
+    return FileAccess("close", outputs=NO_RECORD) if type(call.args[-1]).__name__ == "ZarrStore" else None
 
 
-def _write_open_file(job: JournalRun, call: Call) -> Effect | None:
+def _write_open_file(job: JournalRun, call: Call) -> FileAccess | None:
     """For `to_csv`, `to_json` and `to_textfiles`."""
     if len(call.args) < 2 or not read_rules.is_open_file(file := call.args[1]):
         return None
@@ -96,14 +96,14 @@ def _write_open_file(job: JournalRun, call: Call) -> Effect | None:
     folder, name = Location.of(file.path, file.fs).split()
     args = call.args[0], read_rules.describe_open_file(file), *call.args[2:]
     # Workers observe a local file, like any other that a task writes.
-    return Effect(without_computed(args, call.kwargs), outputs=folder.fs and NumberedFiles(folder, [name]))
+    return FileAccess(without_computed(args, call.kwargs), outputs=folder.fs and NumberedFiles(folder, [name]))
 
 
-def _save_array(job: JournalRun, call: Call) -> Effect | None:
+def _save_array(job: JournalRun, call: Call) -> FileAccess | None:
     """For `to_npy_stack`."""
     if not (call.args and isinstance(path := call.args[0], str) and path.endswith(".npy")):
         return None
-    return Effect((describe_location(Location.of(path)), without_computed(call.args[1:], call.kwargs)))
+    return FileAccess((describe_location(Location.of(path)), without_computed(call.args[1:], call.kwargs)))
 
 
 CALL_RULES: Final = {

@@ -1,9 +1,10 @@
-"""The changes by which effects are rolled back. Each keeps a copy first, and then looks at the file once more."""
+"""The file operations of a rollback. Each saves a copy first, and then checks that the file is still unchanged."""
 
 from __future__ import annotations
 
 import contextlib
 import io
+import itertools
 import os
 import tempfile
 import time
@@ -22,11 +23,12 @@ if TYPE_CHECKING:
 
 
 def restore(job: JournalRun, effects: Sequence[Effect], found: str) -> None:
-    """Gives the path, which has the stamp `found`, its state before the effects."""
+    """Restores the path to its state before the effects. `found` is the stamp that it had when that was planned."""
     first = effects[0]
     path = first.path
     check_unchanged(path, found)
     if found == FOLDER:
+        # A folder that is not empty has files of other tasks, or of the user.
         if first.before == MISSING and not os.listdir(path):
             os.rmdir(path)
     elif first.before in (MISSING, FOLDER):
@@ -42,6 +44,7 @@ def _restore_contents(job: JournalRun, effects: Sequence[Effect], found: str) ->
     first = effects[0]
     path = first.path
     if os.path.islink(path):
+        # Writing through the link would change its target.
         job.copies.take(path)
     elif found != MISSING:
         with open(path, "rb") as present:
@@ -55,15 +58,20 @@ def _restore_contents(job: JournalRun, effects: Sequence[Effect], found: str) ->
 
 
 def cut(job: JournalRun, appended: AppendedBytes, effects: Sequence[Effect]) -> None:
-    """Rolls back the file's end, all of which is the job's, and appends again what is not of these effects."""
+    """Removes the bytes that these effects have appended, and keeps the bytes between and after them.
+
+    The file is truncated at the first removed byte, and the kept bytes are appended again. The caller has checked that
+    the job wrote everything from there on, so no other program's bytes move.
+    """
     path = appended.path
     cuts = appended.ranges_of(effects)
-    ends = [*(each.start for each in cuts[1:]), appended.size]
-    remaining = [Range(each.end, end) for each, end in zip(cuts, ends, strict=True)]
+    remaining = [Range(earlier.end, later.start) for earlier, later in itertools.pairwise(cuts)]
+    remaining.append(Range(cuts[-1].end, appended.size))
     with open(path, "rb") as file, _extract(file, cuts) as removed, _extract(file, remaining) as rest:
         job.copies.add(path, removed)
         replace_end(job, describe_rollback(path, effects, cuts), appended.stamp, cuts[0].start, rest)
-    if os.path.getsize(path) == stamps.size_in(effects[0].before) == cuts[0].start:
+    has_earlier_contents = os.path.getsize(path) == stamps.size_in(effects[0].before) == cuts[0].start
+    if has_earlier_contents:
         _restore_time(effects[0])
 
 
@@ -83,6 +91,6 @@ def _extract(file: IO[bytes], ranges: Iterable[Range]) -> IO[bytes]:
 
 
 def _restore_time(effect: Effect) -> None:
-    """The records of earlier tasks have that time. Only a file's owner may set it."""
+    """The stamps of earlier tasks include the modification time, and must match again. Only the owner may set it."""
     with contextlib.suppress(PermissionError):
         os.utime(effect.path, ns=(time.time_ns(), stamps.mtime_ns_in(effect.before)))

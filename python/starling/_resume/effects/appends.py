@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import collections
-import contextlib
 from collections.abc import Iterable, Sequence
 from typing import IO, Final, NamedTuple
 
@@ -12,8 +11,9 @@ from starling._resume.journal.executions import Span
 from starling._resume.observing import stamps
 
 _OVERTAKEN_BYTES_MAX: Final = 64 * 1024
-"""So much may another program append between a task's record and its write."""
+"""How much another program may append between a task's record and its write, for the task's bytes to be found."""
 _SEARCHED_BYTES_MAX: Final = 64 * 1024 * 1024
+"""How much of a file is searched for lines that have moved."""
 
 
 class Range(NamedTuple):
@@ -22,10 +22,13 @@ class Range(NamedTuple):
 
 
 class Piece(NamedTuple):
+    """One span of an effect."""
+
     effect: Effect
     span: Span
 
     def is_at(self, file: IO[bytes], start: int) -> bool:
+        """Compares the recorded bytes, which for a long span are only its first and last."""
         span = self.span
         tail_start = start + span.length - len(span.tail)
         return _read(file, start, len(span.head)) == span.head and _read(file, tail_start, len(span.tail)) == span.tail
@@ -33,7 +36,8 @@ class Piece(NamedTuple):
 
 class AppendedBytes:
     def __init__(self, path: str, effects: Sequence[Effect]) -> None:
-        self.path, self.stamp = path, stamps.status(path)
+        self.path = path
+        self.stamp = stamps.status(path)
         self.size = max(0, stamps.size_in(self.stamp))
         self.ranges: dict[Effect, dict[int, Range]] = {effect: {} for effect in effects}
         """Where each span is, by its number."""
@@ -51,6 +55,7 @@ class AppendedBytes:
             pieces += [Piece(effect, span) for span in effect.spans.values() if span.length]
         pieces.sort(key=lambda piece: piece.span.offset)
         candidates = [piece for piece in pieces if not piece.effect.is_truncated]
+        # The offset of a measured span is exact. Any other is a lower bound, since it was taken before the write.
         for piece in candidates:
             if piece.span.is_measured and piece.is_at(file, piece.span.offset):
                 self._place(piece, piece.span.offset)
@@ -70,7 +75,8 @@ class AppendedBytes:
         return [piece for piece in pieces if piece.span.number not in self.ranges[piece.effect]]
 
     def _place_in_sequence(self, file: IO[bytes], pieces: Sequence[Piece]) -> None:
-        """Tasks that have seen the same size have written in any order."""
+        """Walks through the file. Tasks that recorded the same offset may have written in any order, so at each
+        position it tries all the pieces whose offset has been reached."""
         pending = collections.deque(pieces)
         due: list[Piece] = []
         position = 0
@@ -80,7 +86,7 @@ class AppendedBytes:
             while pending and pending[0].span.offset <= position:
                 due.append(pending.popleft())
             if matches := [piece for piece in due if piece.is_at(file, position)]:
-                # An interrupted task may not have written at all.
+                # A short piece may be a prefix of a long one, and an interrupted task may not have written at all.
                 piece = max(matches, key=lambda match: (match.span.length, match.effect.execution.has_ended))
                 due.remove(piece)
                 position = self._place(piece, position).end
@@ -88,7 +94,8 @@ class AppendedBytes:
                 due.clear()
 
     def _find_gaps(self) -> list[Range]:
-        gaps, position = [], 0
+        gaps = []
+        position = 0
         for start, end in [*self.ranges_of(self.ranges), Range(self.size, self.size)]:
             if start > position:
                 gaps.append(Range(position, start))
@@ -96,7 +103,7 @@ class AppendedBytes:
         return gaps
 
     def _place_in_gap(self, file: IO[bytes], piece: Piece) -> None:
-        """For a write that another program has overtaken, or that was torn by the kill."""
+        """Finds a write that another program's append has displaced, or that the kill has cut short."""
         span = piece.span
         for index, gap in enumerate(self.gaps):
             if gap.end <= span.offset or gap.start > span.offset + _OVERTAKEN_BYTES_MAX:
@@ -108,6 +115,7 @@ class AppendedBytes:
                 is_short and not piece.effect.execution.has_ended and span.head.startswith(found[: len(span.head)])
             )
             if not is_torn:
+                # A match within a line could be part of the other program's row.
                 line_start = (b"\n" + found).find(b"\n" + span.head)
                 start += line_start
                 if line_start < 0 or start + span.length > gap.end or not piece.is_at(file, start):
@@ -117,7 +125,8 @@ class AppendedBytes:
             return
 
     def _judge_missing(self, file: IO[bytes], missing: Sequence[Piece], first_offset: int) -> None:
-        """Bytes are gone if the file is too short for them, and shows no sign that they have only moved."""
+        """A piece that was not found is `GONE` if the file is too short for it. It is `ALTERED` if other bytes are in
+        its place, or if one of its lines is elsewhere, as after sorting. Repeating the task might then double it."""
         other_lines: set[bytes] = set()
         budget = _SEARCHED_BYTES_MAX
         for gap in reversed(self.gaps):
@@ -137,7 +146,7 @@ class AppendedBytes:
         return bool(self.gaps) and self.gaps[-1].end > offset
 
     def ranges_of(self, effects: Iterable[Effect]) -> list[Range]:
-        """In order. Those that touch are merged."""
+        """Where their bytes are, in the file's order. Adjacent and overlapping ranges are merged."""
         ranges: list[Range] = []
         for effect in effects:
             ranges += self.ranges[effect].values()
@@ -150,12 +159,17 @@ class AppendedBytes:
         return merged
 
     def still_has(self, effect: Effect) -> bool:
-        """A quick check for a file that may have grown since."""
-        if self.statuses.get(effect) is Status.PRESENT:
-            with contextlib.suppress(OSError), open(self.path, "rb") as file:
-                places = self.ranges[effect].items()
-                return all(Piece(effect, effect.spans[number]).is_at(file, place.start) for number, place in places)
-        return False
+        """True if its bytes are still where they were found. This spares a search each time that the file grows."""
+        if self.statuses.get(effect) is not Status.PRESENT:
+            return False
+        try:
+            with open(self.path, "rb") as file:
+                for number, place in self.ranges[effect].items():
+                    if not Piece(effect, effect.spans[number]).is_at(file, place.start):
+                        return False
+        except OSError:
+            return False
+        return True
 
 
 def _read(file: IO[bytes], start: int, count: int) -> bytes:

@@ -1,4 +1,4 @@
-"""`Copies`: keeps whatever a run takes away from the user's files, in a folder of the journal that outlives the job."""
+"""`Copies`: backups of all that a rollback removes from the user's files. Their folder outlives the job."""
 
 from __future__ import annotations
 
@@ -48,7 +48,8 @@ class Copies:
 
     def report(self, is_last: bool = False) -> None:
         if self._unreported and (is_last or time.monotonic() >= self._next_report):
-            paths, self._unreported = self._unreported, set()
+            paths = self._unreported
+            self._unreported = set()
             self._next_report = time.monotonic() + _REPORT_INTERVAL_SECONDS
             announce(
                 f"rolled back what an earlier run had written to {enumerate_files(paths)}: "

@@ -24,6 +24,7 @@ _QUOTED_TABLES: Final = (
 
 class _Count(NamedTuple):
     stamp: tuple[str, str]
+    """The status of the database's file and of its write-ahead log, when the rows were counted."""
     rows: int | None
     """`None` if the database cannot be read, as when it is locked."""
 
@@ -36,11 +37,12 @@ class Databases:
             if execution.is_reusable:
                 for path in databases_of(execution):
                     recorded.setdefault(path, set()).add(execution.inputs[stamps.DATABASE + path])
-        sqlite_tables.traced_paths.update(map(os.path.realpath, recorded))
+        sqlite_tables.traced_paths.update(os.path.realpath(path) for path in recorded)
         self._counts: dict[str, _Count] = {}
         self._unchecked = {path: self._count_rows(path) for path in recorded}
-        """The rows that each had when the run began."""
+        """How many rows each database had when the run began, until the first of its tasks is skipped."""
         self._changed = {path for path in recorded if stamps.status(path) not in recorded[path]}
+        """The databases that no recorded task has left in their present state."""
         self._emptied: set[str] = set()
         self._foreign = {path for path in self._changed if _was_written_between_runs(job, path)}
 
@@ -76,21 +78,24 @@ class Databases:
                 )
 
     def _check_rows(self, execution: Execution) -> None:
-        if self._unchecked:
-            for path in self._unchecked.keys() & databases_of(execution):
-                name, rows = enumerate_files([path]), self._count_rows(path)
-                if not self.had_rows(path) or (rows is not None and rows < (self._unchecked[path] or 0)):
-                    raise ResumeError(
-                        f"tasks of an earlier run have written to {name}, which has lost rows since, and they would be "
-                        "skipped: use --start-over (start_over=True), and keep the rows in a resumed run, which "
-                        "client.is_resuming tells"
-                    )
-                del self._unchecked[path]
-                if path in self._changed:
-                    announce(
-                        f"{name} has changed since the last recorded task wrote to it, and finished tasks are skipped: "
-                        "if rows of theirs were deleted, use --start-over (start_over=True)"
-                    )
+        if not self._unchecked:
+            return
+        for path in self._unchecked.keys() & databases_of(execution):
+            name = enumerate_files([path])
+            rows = self._count_rows(path)
+            has_shrunk = rows is not None and rows < (self._unchecked[path] or 0)
+            if not self.had_rows(path) or has_shrunk:
+                raise ResumeError(
+                    f"tasks of an earlier run have written to {name}, which has lost rows since, and they would be "
+                    "skipped: use --start-over (start_over=True), and keep the rows in a resumed run, which "
+                    "client.is_resuming tells"
+                )
+            del self._unchecked[path]
+            if path in self._changed:
+                announce(
+                    f"{name} has changed since the last recorded task wrote to it, and finished tasks are skipped: "
+                    "if rows of theirs were deleted, use --start-over (start_over=True)"
+                )
 
     def _count_rows(self, path: str) -> int | None:
         stamp = stamps.status(path), stamps.status(f"{path}-wal")

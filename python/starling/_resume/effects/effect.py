@@ -31,6 +31,7 @@ class Effect:
     spans: dict[int, Span] = dataclasses.field(default_factory=dict)
     """The appended bytes, by their number."""
     snapshot: Snapshot | None = None
+    """The last one that the task has recorded of this path."""
     is_rolled_back: bool = False
     own_write: Effect | None = None
     """For an append: the write by which the same task has begun the file."""
@@ -39,6 +40,7 @@ class Effect:
 
     @property
     def before(self) -> str:
+        """The stamp of the path before the effect."""
         return MISSING if self.is_arrival else self.change.before
 
     @property
@@ -72,6 +74,7 @@ class Effect:
 
     @property
     def is_arrival(self) -> bool:
+        """True for the effect of a move on its destination."""
         return self.is_move and self.path != self.change.path
 
     @property
@@ -107,6 +110,7 @@ class Effect:
 
     @property
     def consumes_input(self) -> bool:
+        """True if the task has overwritten or removed something that it needs in order to run again."""
         # A subprocess may have read a removed file.
         if self.after == MISSING and not (self.can_restore or self.is_move):
             return True
@@ -129,5 +133,6 @@ class Effect:
         if self.after == FOLDER:
             return not self.change.exist_ok
         is_link = stamps.size_in(self.after or "") < 0
+        # Creating a link fails if it exists. A task that has probed the path may skip its work if the file exists.
         probes = (stamps.EXISTENCE, stamps.STATUS, stamps.CONTENTS)
         return is_link or any(kind + self.path in self.execution.inputs for kind in probes)

@@ -16,29 +16,33 @@ from starling._resume.observing import stamps
 from starling._resume.observing.stamps import FOLDER, MISSING, FileStamp
 
 _TIME_RESOLUTION_SECONDS: Final = 2.0
+"""Some file systems round modification times to this."""
 
 
 class FileHistory:
     def __init__(self, path: str, runs: Mapping[int, RunInfo]) -> None:
-        self.path, self._runs = path, runs
+        self.path = path
+        self._runs = runs
         self.stamp_while_aside: str | None = None
-        """Set while a writer of Dask has the file in the journal."""
+        """The file's stamp, while it is a leftover of one of Dask's writers that has been moved to the journal."""
         self.successors: dict[Effect, Effect] = {}
         """The effect that has superseded each."""
         self._effects: list[Effect] = []
         self._statuses: dict[Effect, Status] = {}
         self._judged_stamp: str | None = None
+        """The stamp for which `_statuses` holds."""
         self._appended: AppendedBytes | None = None
         self._last_appending_run = 0
 
     # Records, in the order of their times.
 
     def add(self, effect: Effect) -> None:
-        bisect.insort(self._effects, effect, key=lambda each: (each.execution.run, each.change.time))
+        bisect.insort(self._effects, effect, key=lambda other: (other.execution.run, other.change.time))
         self.invalidate()
 
     def add_span(self, run: int, effect: Effect, span: Span) -> None:
         if run > self._last_appending_run:
+            # A run's first append shows where the file ended. Earlier spans beyond that were lost in between.
             self._last_appending_run = run
             for earlier in self._effects:
                 earlier.is_truncated |= any(old.offset + old.length > span.offset for old in earlier.spans.values())
@@ -56,13 +60,20 @@ class FileHistory:
         self.invalidate()
 
     def _shift_spans(self, cuts: Sequence[Sequence[int]]) -> None:
+        """Lowers the offset of each span by the bytes that were cut out before it."""
+        if not cuts:
+            return
         starts = [start for start, _ in cuts]
-        totals = list(itertools.accumulate(end - start for start, end in cuts))
-        if cuts:
-            for effect in self._effects:
-                for number, span in effect.spans.items():
-                    if (last := bisect.bisect_left(starts, span.offset) - 1) >= 0:
-                        effect.spans[number] = span._replace(offset=max(span.offset, cuts[last][1]) - totals[last])
+        removed_bytes = list(itertools.accumulate(end - start for start, end in cuts))
+        for effect in self._effects:
+            for number, span in effect.spans.items():
+                previous = bisect.bisect_left(starts, span.offset) - 1
+                if previous < 0:
+                    continue
+                _, cut_end = cuts[previous]
+                # An offset is only a lower bound, so it may lie within the cut.
+                offset = max(span.offset, cut_end) - removed_bytes[previous]
+                effect.spans[number] = span._replace(offset=offset)
 
     def invalidate(self) -> None:
         self._judged_stamp = None
@@ -85,9 +96,12 @@ class FileHistory:
         return self.stamp_while_aside or stamps.of_output(self.path)
 
     def locate_appends(self) -> AppendedBytes:
-        """Those that come after all other effects."""
-        last = list(itertools.takewhile(lambda effect: effect.is_append, reversed(self.effects)))
-        return AppendedBytes(self.path, last[::-1])
+        """Searches the file for the appends that come after all other effects."""
+        effects = self.effects
+        start = len(effects)
+        while start > 0 and effects[start - 1].is_append:
+            start -= 1
+        return AppendedBytes(self.path, effects[start:])
 
     def status_of(self, effect: Effect) -> Status:
         if effect.is_append and self._appended is not None and self._appended.still_has(effect):
@@ -101,15 +115,21 @@ class FileHistory:
         return self._statuses
 
     def _judge(self, stamp: str) -> None:
-        """Goes back from the present stamp. Each run that explains a stamp tells the one before it."""
+        """Finds the status of each effect, from the last run to the first.
+
+        If a run's effects lead to the stamp, the stamp that they began with is the one for the runs before to explain.
+        """
         effects = self.effects
-        self._statuses, self._appended = {}, None
+        self._statuses = {}
+        self._appended = None
         if effects and effects[-1].is_append:
             self._appended = self.locate_appends()
             self._statuses.update(self._appended.statuses)
             effects = effects[: -len(self._statuses)]
-            if first := next((effect for effect, ranges in self._appended.ranges.items() if ranges), None):
-                stamp = first.before
+            for effect, ranges in self._appended.ranges.items():
+                if ranges:
+                    stamp = effect.before
+                    break
         has_later_effects = False
         for _, newest_first in itertools.groupby(reversed(effects), lambda effect: effect.execution.run):
             of_run = list(newest_first)[::-1]
@@ -120,11 +140,13 @@ class FileHistory:
                 else:
                     self._statuses[effect] = Status.PRESENT if index < count else Status.GONE
             if count:
-                stamp, has_later_effects = of_run[0].before, True
+                stamp = of_run[0].before
+                has_later_effects = True
         self._mark_superseded(effects)
 
     def _count_present(self, effects: Sequence[Effect], stamp: str, has_later_effects: bool) -> int | None:
         """How many of one run's effects lead to this stamp. `None` if it is somebody else's."""
+        # An append records no stamp to compare with.
         if has_later_effects and effects[-1].is_append and stamp != MISSING:
             return len(effects)
         for index in reversed(range(len(effects))):
@@ -133,12 +155,14 @@ class FileHistory:
                 return _first_that_began_with(effects, index)
             if any(own is not None and have_same_version(own, stamp) for own in (effect.after, effect.at_close)):
                 return index + 1
+        # Equal contents with another time are weaker evidence, so they count only now.
         for index in reversed(range(len(effects))):
             if stamps.are_equal(effects[index].before, stamp):
                 return _first_that_began_with(effects, index)
             if self._may_be_half_done(effects[index], stamp):
                 # Later tasks may have finished while this one had the file open.
                 return len(effects)
+        # An empty or missing file has none of the effects, whoever left it so.
         return 0 if stamps.size_in(stamp) <= 0 else None
 
     def _may_be_half_done(self, effect: Effect, stamp: str) -> bool:
@@ -154,13 +178,15 @@ class FileHistory:
         if stamp == MISSING:
             # Only Starling 0.2 records neither the function nor a removal.
             return not (effect.execution.function or effect.is_in_place)
-        run, file = self._runs[effect.execution.run], FileStamp.parse(stamp)
+        run = self._runs[effect.execution.run]
+        file = FileStamp.parse(stamp)
         if file is not None and file.mtime_ns / 1e9 >= effect.change.time - _TIME_RESOLUTION_SECONDS:
             return run.was_alive_at(file.mtime_ns / 1e9)
         # This is a link, or has got the time of its source. Its inode tells when that was.
         return os.path.lexists(self.path) and run.was_alive_at(os.lstat(self.path).st_ctime)
 
     def _mark_superseded(self, effects: Sequence[Effect]) -> None:
+        """A write that is not cumulative supersedes all earlier effects. A rewrite keeps the cumulative ones."""
         self.successors = {}
         replacement: Effect | None = None
         rewrite: Effect | None = None
@@ -172,13 +198,14 @@ class FileHistory:
                 self._statuses[effect] = Status.SUPERSEDED
                 self.successors[effect] = successor
             if not effect.is_cumulative:
-                replacement, rewrite = effect, None
+                replacement = effect
+                rewrite = None
             elif effect.change.operation is Operation.REWRITE:
                 rewrite = effect
 
 
 def _first_that_began_with(effects: Sequence[Effect], index: int) -> int:
-    """Concurrent tasks have found the same version."""
+    """The first index of the effects that began with the same version as this one, as concurrent tasks do."""
     while index > 0 and stamps.are_equal(effects[index - 1].before, effects[index].before):
         index -= 1
     return index

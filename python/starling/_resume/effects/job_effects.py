@@ -33,12 +33,14 @@ _ATTEMPTS: Final = 3
 
 class JobEffects:
     def __init__(self, job: JournalRun) -> None:
-        self._job, contents = job, job.contents
+        self._job = job
+        contents = job.contents
         this_run = RunInfo(Relocation({}, "", None), None, None, job.started, math.inf)
         self.runs = {**contents.runs, job.run: this_run}
         self._follower = Follower(job.folder, job.run, this_run)
         self.files: dict[str, FileHistory] = {}
         self.claimed: set[Execution] = set()
+        """The executions whose tasks this run has skipped."""
         self.planned: set[Execution] = set()
         """Those that the present submission is going to claim."""
         self.repeated: set[Execution] = set()
@@ -48,8 +50,11 @@ class JobEffects:
         self._moved_folders: dict[str, Effect] = {}
         self._by_lineage: dict[bytes, list[Execution]] = collections.defaultdict(list)
         self._readers: dict[tuple[str, str], list[Execution]] = collections.defaultdict(list)
+        """The executions that have read each path with each status."""
         self._accepted: set[str] = set()
+        """The altered paths that do not prevent skipping. The user has had a warning for each."""
         self._confirmed_altered: set[str] = set()
+        """The paths for which waiting for this run's records has not explained the change."""
         self._replay(contents.file_records, contents.rollbacks)
         for execution in contents.executions.values():
             self._index(execution)
@@ -57,7 +62,9 @@ class JobEffects:
     # Records.
 
     def _replay(self, records: Sequence[FileRecord], rollbacks: Sequence[tuple[int, Rollback]]) -> None:
-        events: list[tuple[int, float, FileRecord | Rollback]] = [(each.run, each.entry.time, each) for each in records]
+        """Applies both in the order in which they happened, since a rollback shifts the spans recorded before it."""
+        events: list[tuple[int, float, FileRecord | Rollback]] = []
+        events += [(record.run, record.entry.time, record) for record in records]
         events += [(run, rollback.time, rollback) for run, rollback in rollbacks]
         for _, _, event in sorted(events, key=lambda event: event[:2]):
             if isinstance(event, FileRecord):
@@ -90,7 +97,7 @@ class JobEffects:
             self._by_folder[os.path.dirname(path)].append(self.files[path])
         known = self._by_execution.setdefault(execution, {})
         if (effect := known.get((path, change.operation))) is None:
-            writes = [each for each in self.on_path(execution, path) if not each.is_move]
+            writes = [other for other in self.on_path(execution, path) if not other.is_move]
             effect = known[path, change.operation] = Effect(execution, change, path)
             if effect.is_append and writes:
                 effect.own_write = writes[0]
@@ -110,7 +117,7 @@ class JobEffects:
         return [self._job.contents.lineages.get(key, key) for key in execution.tasks]
 
     def refresh(self) -> None:
-        """Learns what the tasks of this run have done so far, so that they are not taken for another writer."""
+        """Reads what the tasks of this run have done so far, so that they are not mistaken for another writer."""
         if not self._job.has_started_tasks:
             return
         # In an outage, the records come with a later call.
@@ -145,7 +152,8 @@ class JobEffects:
         readers = self._readers.get((effect.path, stamps.project(stamps.STATUS, stamp or effect.after or "")), ())
         return [reader for reader in readers if reader is not effect.execution]
 
-    def is_asked_for(self, execution: Execution) -> bool:
+    def is_requested(self, execution: Execution) -> bool:
+        """True if this run submits its task, to be skipped or to run again."""
         return execution in self.claimed or execution in self.planned or execution in self.repeated
 
     def is_settled(self, execution: Execution) -> bool:
@@ -180,10 +188,10 @@ class JobEffects:
     def status_of(self, effect: Effect) -> Status:
         if effect.is_rolled_back:
             return Status.GONE
-        history, script = self.files[effect.path], self._job.script
+        history = self.files[effect.path]
+        script = self._job.script
         if effect.is_cumulative and script.has_replaced(effect.path):
-            earlier = (each for each in history.effects if each.execution.run < self._job.run)
-            self.forget(effect.path, [each for each in earlier if each.is_cumulative])
+            self.forget(effect.path, [other for other in self._of_earlier_runs(history) if other.is_cumulative])
             return Status.GONE
         status = history.status_of(effect)
         if status in (Status.GONE, Status.ALTERED) and (effect.is_cumulative or history.is_shared):
@@ -191,11 +199,14 @@ class JobEffects:
         if status is Status.ALTERED and effect.is_rewritten_by_task:
             return Status.GONE
         if status is Status.ALTERED and self._may_be_region(effect) and script.may_have_recreated(effect.path):
-            self.forget(effect.path, [each for each in history.effects if each.execution.run < self._job.run])
+            self.forget(effect.path, self._of_earlier_runs(history))
             return Status.GONE
         if status is Status.GONE and self._has_moved_with_folder(stamps.CONTENTS + effect.path, effect.after):
             return Status.PRESENT
         return status
+
+    def _of_earlier_runs(self, history: FileHistory) -> list[Effect]:
+        return [effect for effect in history.effects if effect.execution.run < self._job.run]
 
     def _may_be_region(self, effect: Effect) -> bool:
         """True for one of several updates of a binary file, as of an array that the script has allocated."""
@@ -204,6 +215,7 @@ class JobEffects:
         return effect.is_in_place and not is_text and (is_large or self.files[effect.path].is_shared)
 
     def _judge_with_this_run(self, effect: Effect, status: Status) -> Status:
+        """Judges again with the records of this run, whose tasks may be the ones that have changed the file."""
         history = self.files[effect.path]
         # A task records a change before it makes it, so the records explain any stamp that was taken before them.
         for attempt in range(_ATTEMPTS if self._job.has_started_tasks else 0):
@@ -244,10 +256,14 @@ class JobEffects:
 
     def _is_version_needed(self, effect: Effect) -> bool:
         """For a scratch file or a checkpoint: whether this run may read the version that a later task has replaced."""
-        job, history = self._job, self.files[effect.path]
+        job = self._job
+        history = self.files[effect.path]
         successor = history.successors[effect].execution
         readers = self.readers_of(effect)
-        if job.script.has_read_version(effect.path, effect.after or "") or not all(map(self._has_result, readers)):
+        if job.script.has_read_version(effect.path, effect.after or ""):
+            return True
+        # A reader without a saved result runs again, and needs the version that it read before.
+        if not all(self._has_result(reader) for reader in readers):
             return True
         is_same_function = successor.function == effect.execution.function
         if job.has_changes() and (readers or not is_same_function):
@@ -257,7 +273,7 @@ class JobEffects:
         if history.successors[effect].is_cumulative:
             return False
         # The only writer of a run has been replaced by another version of itself.
-        return sum(each.execution.run == effect.execution.run for each in history.effects) == 1
+        return sum(other.execution.run == effect.execution.run for other in history.effects) == 1
 
     def _has_result(self, execution: Execution) -> bool:
         keys = (in_epoch(key, epoch) for key, epoch in execution.tasks.items())
@@ -289,18 +305,18 @@ class JobEffects:
         # Such a file grows while tasks run that only name it.
         if kind == stamps.NAMED and self.files[path].has_appends:
             return True
-        return any(
-            have_same_version(stamps.project(kind, old), stamp) for old in self._earlier_stamps(self.files[path])
-        )
+        earlier_stamps = self._earlier_stamps(self.files[path])
+        return any(have_same_version(stamps.project(kind, earlier), stamp) for earlier in earlier_stamps)
 
     def _is_checked_as_output(self, kind: str, path: str, reader: Execution) -> bool:
+        """True if the task has also changed this input, so that the status of that effect decides."""
         effects = [effect for effect in self.on_path(reader, path) if not effect.is_void]
         if kind == stamps.PREFIX:
             return any(effect.has_bytes for effect in effects) and not self.runs[reader.run].is_of_release_0_2
         return bool(effects)
 
     def _earlier_stamps(self, history: FileHistory) -> Iterator[str]:
-        """Goes back through the effects of the tasks that this run has not reached."""
+        """The stamps that the path has had, newest first, back to the last effect that this run relies on."""
         statuses = history.statuses()
         for effect in reversed(history.effects):
             if statuses[effect] in (Status.PRESENT, Status.SUPERSEDED):
@@ -311,6 +327,7 @@ class JobEffects:
                 yield effect.before
 
     def _listing_before_later_tasks(self, folder: str) -> str:
+        """The stamp that the folder's listing would have without the tasks that this run has not reached."""
         added: set[str] = set()
         removed: set[str] = set()
         for history in self._by_folder[folder]:
@@ -320,6 +337,7 @@ class JobEffects:
         return stamps.of_listing(folder, added, removed)
 
     def _has_moved_with_folder(self, key: str, stamp: str | None) -> bool:
+        """True if a task has moved a folder above the input, and the input has this stamp at its new path."""
         kind, path = stamps.split(key)
         folder = path
         while self._moved_folders and folder != "/":
@@ -342,5 +360,6 @@ def databases_of(execution: Execution) -> list[str]:
 
 
 def _span_of(append: Change) -> Span:
-    data, offset = append.data or b"", max(0, stamps.size_in(append.before))
+    data = append.data or b""
+    offset = max(0, stamps.size_in(append.before))
     return Span(append.path, append.span_number, append.before, offset, len(data), append.time, data)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import collections
 import dataclasses
 import functools
-import itertools
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
 
@@ -24,7 +23,7 @@ if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
 
 _GUARDS_MAX: Final = 4096
-"""Each save request has all guards."""
+"""The limit keeps tasks small, since each save request carries all guards."""
 
 
 @dataclasses.dataclass
@@ -39,7 +38,8 @@ class _Group:
 
 class OtherTasks:
     def __init__(self, job: JournalRun) -> None:
-        self._job, self._effects = job, job.effects
+        self._job = job
+        self._effects = job.effects
         self._groups: dict[tuple[str, str | None], _Group] = {}
         """Those of which this run has submitted no task yet."""
         self._guards: dict[Execution, dict[str, bytes]] | None = None
@@ -53,7 +53,7 @@ class OtherTasks:
         return execution.function, self._effects.runs[execution.run].version
 
     def recognize(self, executions: Collection[Execution]) -> None:
-        """Takes those whose tasks this run submits, whether they are skipped or not."""
+        """Notes that this run submits the tasks of these executions, skipped or not. Their groups need no guards."""
         for execution in executions:
             if self._groups.pop(self._key_of(execution), None) is not None:
                 self._guards = self._encoded_guards = None
@@ -64,7 +64,7 @@ class OtherTasks:
         return any(self._find_guarded(group) for group in self._groups.values())
 
     def check(self, functions: Collection[str]) -> None:
-        """Takes the user's functions in a submission. Raises `ResumeError` if they are bound to hit a guard."""
+        """Raises `ResumeError` if the user's functions in a submission are bound to hit a guard."""
         for group in self._groups.values():
             if group.is_checked or not functions or group.function not in ("", *functions):
                 continue
@@ -82,13 +82,20 @@ class OtherTasks:
             group.is_checked = True
 
     def _cumulative_effects(self, executions: Collection[Execution]) -> list[Effect]:
-        effects = itertools.chain.from_iterable(map(self._effects.of, executions))
-        cumulative = (effect for effect in effects if effect.is_cumulative and not effect.is_rewritten_by_task)
-        return [effect for effect in cumulative if self._effects.status_of(effect) in (Status.PRESENT, Status.ALTERED)]
+        """Their appends and updates that the files may still have."""
+        found = []
+        for execution in executions:
+            for effect in self._effects.of(execution):
+                if not effect.is_cumulative or effect.is_rewritten_by_task:
+                    continue
+                if self._effects.status_of(effect) in (Status.PRESENT, Status.ALTERED):
+                    found.append(effect)
+        return found
 
     def _find_guarded(self, group: _Group) -> dict[str, list[Execution]]:
-        """Other arguments usually mean other rows, but a second update of a file would still build on the first."""
-        job, run = self._job, self._effects.runs[group.run]
+        """The paths that new tasks must not add to, each with the group's executions that have."""
+        job = self._job
+        run = self._effects.runs[group.run]
         has_other_version = run.version != job.program.version
         has_other_code = job.script.has_other_settings or (has_other_version and run.text != job.program.text)
         if run.relocation.has_moved and not job.script.may_skip_finished_tasks():
@@ -98,12 +105,14 @@ class OtherTasks:
         if job.has_accepted_version or not (has_other_version or has_other_code):
             return guarded
         for effect in self._cumulative_effects(group.executions):
+            # Other arguments usually mean other rows, but a second update of a file would still build on the first.
             if has_other_code or not effect.is_append:
                 guarded[effect.path].append(effect.execution)
         if has_other_code and group.function != LIBRARY_FUNCTION:
             for execution in group.executions:
-                for path in filter(job.policy.databases.had_rows, databases_of(execution)):
-                    guarded[path].append(execution)
+                for path in databases_of(execution):
+                    if job.policy.databases.had_rows(path):
+                        guarded[path].append(execution)
         return guarded
 
     def guards(self) -> bytes:
@@ -111,9 +120,11 @@ class OtherTasks:
         if self._guards is None:
             self._guards = self._find_guards()
         if self._encoded_guards is None:
-            guards = itertools.chain.from_iterable(each.values() for each in self._guards.values())
-            distinct = dict.fromkeys([*guards, *self._guards_of_original])
-            self._encoded_guards = b"".join(itertools.islice(distinct, _GUARDS_MAX))
+            guards: list[bytes] = []
+            for by_path in self._guards.values():
+                guards += by_path.values()
+            distinct = list(dict.fromkeys(guards + self._guards_of_original))
+            self._encoded_guards = b"".join(distinct[:_GUARDS_MAX])
         return self._encoded_guards
 
     @functools.cached_property
@@ -131,29 +142,37 @@ class OtherTasks:
     def _find_guards(self) -> dict[Execution, dict[str, bytes]]:
         guarded = {}
         for group in self._groups.values():
-            guarded.update({path: executions[0] for path, executions in self._find_guarded(group).items()})
+            for path, executions in self._find_guarded(group).items():
+                guarded[path] = executions[0]
         # A second change of a large input could not be repaired, so even an unedited job must not risk it.
         if not self._job.has_accepted_version:
-            for path, history in self._effects.files.items():
-                if not history.is_shared:
-                    for effect in history.effects:
-                        execution = effect.execution
-                        is_lost_input = effect.is_cumulative and not effect.is_append and not effect.can_restore
-                        is_open = execution.run < self._job.run and not self._effects.is_asked_for(execution)
-                        if is_lost_input and is_open and self._effects.status_of(effect) is Status.PRESENT:
-                            guarded[path] = execution
+            guarded.update(self._find_overwritten_inputs())
         guards: dict[Execution, dict[str, bytes]] = collections.defaultdict(dict)
         for path, execution in guarded.items():
             guards[execution][path] = stamps.guard_of(path, stamps.status(path))
         return guards
 
+    def _find_overwritten_inputs(self) -> dict[str, Execution]:
+        """The files without a copy that one task has updated, which this run has not submitted yet."""
+        overwritten = {}
+        for path, history in self._effects.files.items():
+            if history.is_shared:
+                continue
+            for effect in history.effects:
+                execution = effect.execution
+                is_lost_input = effect.is_cumulative and not effect.is_append and not effect.can_restore
+                is_unrequested = execution.run < self._job.run and not self._effects.is_requested(execution)
+                if is_lost_input and is_unrequested and self._effects.status_of(effect) is Status.PRESENT:
+                    overwritten[path] = execution
+        return overwritten
+
     # The end of the job.
 
     def find_outputs(self) -> set[str]:
-        """The files with something that only such tasks have written."""
+        """The files that still have something from a task that this run has never submitted."""
         paths = set()
         for execution in self._job.contents.executions.values():
-            if any(map(self._effects.is_settled, self._effects.attempts_of(execution))):
+            if any(self._effects.is_settled(attempt) for attempt in self._effects.attempts_of(execution)):
                 continue
             for effect in self._effects.of(execution):
                 history = self._effects.files[effect.path]

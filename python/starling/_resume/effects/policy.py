@@ -32,49 +32,62 @@ _SILENT_WAIT_SECONDS: Final = 2.0
 
 class EffectPolicy:
     def __init__(self, job: JournalRun) -> None:
-        self._job, self._effects = job, job.effects
+        self._job = job
+        self._effects = job.effects
         self.databases = Databases(job)
         self.other_tasks = OtherTasks(job)
         self._unfinished = self._effects.find_unfinished()
         """Those that have yet to be rolled back."""
-        self._has_checked_files = self._has_announced_wait = False
+        self._has_checked_files = False
+        """True once the first submission has passed its checks."""
+        self._has_announced_wait = False
         self._rolled_back: list[Effect] = []
         self._repeated_paths: set[str] = set()
+        """The paths for which the user has been warned that an effect may be there twice."""
 
     # Before the first task.
 
     def begin(self) -> None:
-        """If the run may have to stop, that shows only at its first task, since the script may create files again."""
+        """Rolls back the unfinished tasks, unless the run may have to stop.
+
+        Whether it must is known only at its first task, since the script may recreate the files before that.
+        """
         if not self._plan_start().obstacles and not self.other_tasks.may_stop():
             self._roll_back_unfinished()
 
     def prepare_script_access(self, path: str, is_listing: bool) -> None:
-        """The script must not take a half-written file for a finished one."""
+        """The script must not mistake a half-written file for a finished one."""
         if self._has_checked_files:
             return
         for execution in self._unfinished:
             paths = [effect.path for effect in self._effects.of(execution)]
-            if path in paths or (is_listing and any(is_within(each, path) for each in paths)):
+            if path in paths or (is_listing and any(is_within(written, path) for written in paths)):
                 return self._roll_back_unfinished()
 
     def _roll_back_unfinished(self) -> None:
         plan = RollbackPlan(self._job).add(self._unfinished)
         if plan.obstacles and not self._has_checked_files:
             return
-        left = set()
-        for execution in self._unfinished:
-            for effect in self._effects.of(execution):
-                if not (effect.is_rolled_back or effect.is_append or self._effects.files[effect.path].is_shared):
-                    is_other_file = stamps.of_output(effect.path) not in (stamps.MISSING, effect.before)
-                    if is_other_file and self._effects.status_of(effect) is Status.GONE:
-                        left.add(effect.path)
+        replaced = self._find_replaced_outputs()
         self._rolled_back += plan.execute()
         self._unfinished = []
-        if left:
-            announce(f"an unfinished task was writing {enumerate_files(left)}, which has changed since, and stays")
+        if replaced:
+            announce(f"an unfinished task was writing {enumerate_files(replaced)}, which has changed since, and stays")
+
+    def _find_replaced_outputs(self) -> set[str]:
+        """The files that unfinished tasks were writing, and that somebody else has replaced since."""
+        replaced = set()
+        for execution in self._unfinished:
+            for effect in self._effects.of(execution):
+                if effect.is_rolled_back or effect.is_append or self._effects.files[effect.path].is_shared:
+                    continue
+                is_other_file = stamps.of_output(effect.path) not in (stamps.MISSING, effect.before)
+                if is_other_file and self._effects.status_of(effect) is Status.GONE:
+                    replaced.add(effect.path)
+        return replaced
 
     def _plan_start(self) -> RollbackPlan:
-        """Its obstacles are the stops that the files already show."""
+        """The rollback of the unfinished tasks. Its obstacles also have all that would stop a later submission."""
         job = self._job
         plan = RollbackPlan(job).add(self._unfinished)
         for path, history in list(self._effects.files.items()):
@@ -84,7 +97,9 @@ class EffectPolicy:
         if not job.script.may_skip_finished_tasks():
             obstacles = RollbackPlan(job).add(self._find_outdated()).obstacles
             # The script may yet create the inputs again, so this must not stop a job that nobody has disturbed.
-            plan.obstacles.update((path, reason) for path, reason in obstacles.items() if reason == OTHER_WRITER)
+            for path, reason in obstacles.items():
+                if reason == OTHER_WRITER:
+                    plan.obstacles[path] = reason
         for path in list(plan.obstacles):
             # What looks like another writer may be the script, which may also create the file again later.
             is_of_script = job.script.replaces_between_tasks(path) or job.script.has_edited(path)
@@ -94,7 +109,8 @@ class EffectPolicy:
 
     def _find_outdated(self) -> list[Execution]:
         """The finished tasks that have appended or updated, and of which a file has changed."""
-        effects, outdated = self._effects, []
+        effects = self._effects
+        outdated = []
         for execution in self._job.contents.executions.values():
             own = [effect for effect in effects.of(execution) if not effect.is_rolled_back]
             if execution.is_finished and any(effect.is_cumulative for effect in own):
@@ -120,8 +136,11 @@ class EffectPolicy:
     # Submissions.
 
     def prepare(self, session: Session, lineages: Iterable[bytes], functions: Collection[str]) -> bool:
-        """Takes the tasks of a submission that must run, and the user's functions in it. Raises `ResumeError` if
-        they would repeat an effect. True if files have changed, so that the other tasks must be judged again."""
+        """Rolls back the earlier executions of the tasks that a submission must run, which `lineages` names.
+
+        `functions` are the user's functions in the submission. Returns true if files have changed, so that its other
+        tasks must be judged again. Raises `ResumeError` if a task would repeat an effect.
+        """
         effects = self._effects
         executions = effects.earlier_executions(lineages)
         self.other_tasks.recognize(executions | effects.planned)
@@ -140,6 +159,7 @@ class EffectPolicy:
         plan = RollbackPlan(self._job).add(executions)
         plan.check()
         self._rolled_back += plan.execute()
+        # The files in a moved folder are planned only once it is back, and may have added obstacles.
         plan.check()
         self.warn_of_repetition(plan.obstacles)
         effects.repeated |= executions
@@ -182,7 +202,7 @@ class EffectPolicy:
     # The end of the job.
 
     def finish(self) -> None:
-        """Lists what no task of this run has asked for."""
+        """Notes the outputs of the tasks that this run has not submitted, and warns if it has rolled any back."""
         self._job.unused_outputs |= self.other_tasks.find_outputs()
         if missing := {effect.path for effect in self._rolled_back if self._is_missing(effect)}:
             warn(
@@ -191,6 +211,7 @@ class EffectPolicy:
             )
 
     def _is_missing(self, effect: Effect) -> bool:
+        """True if the effect was rolled back, and nothing has taken its place."""
         if effect.execution in self._effects.repeated or effect.change.operation is Operation.TEMPORARY:
             return False
         if effect.is_cumulative:

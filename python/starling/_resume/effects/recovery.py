@@ -1,4 +1,4 @@
-"""Puts back the finished outputs that a killed run had set aside, unless something newer is in their place.
+"""Recovers the finished outputs that a killed run had moved away, unless something newer is in their place.
 
 Starling 0.2 began each run by moving all outputs of tasks away, and by cutting out their rows.
 """
@@ -56,7 +56,9 @@ def _recover_undone(folder: Folder, contents: Contents, copies: Copies) -> list[
         relocations = [info.relocation for info in contents.runs.values()]
         if any(relocation.may_be_of_original(path) for relocation in relocations):
             continue
-        for source in filter(os.path.lexists, _undone_places(folder, path, relocations)):
+        for source in _undone_paths(folder, path, relocations):
+            if not os.path.lexists(source):
+                continue
             found = stamps.of_output(path)
             changes = [record.entry for record in records if isinstance(record.entry, Change)]
             if found == stamps.MISSING:
@@ -86,21 +88,21 @@ def _replace_contents(path: str, source: str, copies: Copies) -> None:
     os.remove(source)
 
 
-def _undone_places(folder: Folder, path: str, relocations: Sequence[Relocation]) -> list[str]:
-    """In the journal, or if that was on another file system, beside the file."""
+def _undone_paths(folder: Folder, path: str, relocations: Sequence[Relocation]) -> list[str]:
+    """Where Starling 0.2 may have moved the file: into the journal, or across file systems, to a hidden sibling."""
     parent, name = os.path.split(path)
-    places = []
+    candidates = []
     for earlier in {relocation.earlier_path(path) for relocation in relocations}:
         hashed = digest(os.fsencode(earlier)).hex()
         stem = hashed if len(os.fsencode(name)) > _NAME_BYTES_MAX else name
-        places.append(os.path.join(parent, f".{stem}{_UNDONE_SUFFIX}"))
+        candidates.append(os.path.join(parent, f".{stem}{_UNDONE_SUFFIX}"))
         if isinstance(folder, LocalFolder):
-            places.append(folder.path(f"{_UNDONE_FOLDER}/{hashed}"))
-    return places
+            candidates.append(folder.path(f"{_UNDONE_FOLDER}/{hashed}"))
+    return candidates
 
 
 def recover_rows(job: JournalRun) -> None:
-    """For those that a run of Starling 0.2 has cut, and not appended again before it was killed."""
+    """Appends the rows that a run of Starling 0.2 has cut out, and had not appended again when it was killed."""
     last = job.contents.runs.get(job.run - 1)
     if last is None or not last.is_of_release_0_2:
         return

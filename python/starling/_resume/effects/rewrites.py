@@ -28,7 +28,10 @@ _INTENT: Final = "{}.intent"
 
 
 def replace_end(job: JournalRun, rollback: Rollback, found: str, start: int, end: IO[bytes]) -> None:
-    """The file has the stamp `found`, and gets `end` from the offset `start`. It keeps its inode, mode and owner."""
+    """Replaces the file's bytes from the offset `start` with `end`. It keeps its inode, mode and owner.
+
+    Raises `ResumeError` if the file no longer has the stamp `found`.
+    """
     name = _INTENT.format(job.run)
     with tempfile.SpooledTemporaryFile(BUFFER_BYTES) as intent:
         intent.write(encode_json([rollback, stamps.project(stamps.STATUS, found), start]) + b"\n")
@@ -48,7 +51,10 @@ def replace_end(job: JournalRun, rollback: Rollback, found: str, start: int, end
 
 
 def complete_interrupted(folder: Folder, contents: Contents, copies: Copies) -> None:
-    """If somebody else has written to the file since, it stays as it is, and its missing end goes to the copies."""
+    """Completes a `replace_end` during which the last run was killed.
+
+    If somebody else has written to the file since, it stays as it is, and its missing end goes to the copies.
+    """
     run = contents.last_run
     name = _INTENT.format(run)
     if run not in contents.runs or not folder.has(name):
@@ -62,7 +68,9 @@ def complete_interrupted(folder: Folder, contents: Contents, copies: Copies) -> 
         fields, found, start = relocation.load(header)
         rollback = Rollback(*fields)
         path = rollback.path
-        if stamps.status(path) != found and (run, rollback) not in contents.rollbacks:
+        has_begun = stamps.status(path) != found
+        has_finished = (run, rollback) in contents.rollbacks
+        if has_begun and not has_finished:
             if not relocation.may_be_of_original(path) and _complete(path, start, end):
                 contents.rollbacks.append((run, rollback))
                 writer = Writer(Destination(folder.location, run, None), lambda reason: None)
@@ -74,7 +82,7 @@ def complete_interrupted(folder: Folder, contents: Contents, copies: Copies) -> 
 
 
 def _complete(path: str, start: int, end: bytes) -> bool:
-    """False unless the file ends with a first part of `end`."""
+    """Appends the rest of `end`. False, and no change, unless the file has a prefix of it from `start` on."""
     written = stamps.read_bytes(path, start, len(end) + 1)
     if written is None or os.path.getsize(path) < start or not end.startswith(written):
         return False

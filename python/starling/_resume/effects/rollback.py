@@ -38,17 +38,21 @@ class _Step(NamedTuple):
     effects: Sequence[Effect]
     """Those that are gone afterwards."""
     action: Callable[[], None] | None = None
+    """`None` if the file stays as it is, and the journal only forgets the effects."""
 
 
 class RollbackPlan:
     def __init__(self, job: JournalRun) -> None:
-        self._job, self._effects = job, job.effects
+        self._job = job
+        self._effects = job.effects
         self.obstacles: dict[str, str] = {}
         """Why the effects on each path cannot be rolled back."""
         self._doubtful: set[str] = set()
+        """The paths on which an effect may be repeated. They cause a warning, but no stop."""
         self._steps: list[_Step] = []
         self._moves: list[Effect] = []
         self._after_moves: list[Effect] = []
+        """The effects on paths that tasks have moved away. They can be planned only when those are back."""
         self._new_folders: set[tuple[Execution, str]] = set()
 
     def add(self, executions: Collection[Execution]) -> RollbackPlan:
@@ -57,18 +61,27 @@ class RollbackPlan:
             effects = [effect for effect in self._effects.of(execution) if not effect.is_rolled_back]
             sources = self._add_moves(effects)
             for effect in effects:
-                if not (effect.is_move or effect.is_rewritten_by_task):
-                    is_moved = any(is_within(effect.path, source) for source in sources)
-                    (self._after_moves if is_moved else chosen).append(effect)
-            if execution.function != LIBRARY_FUNCTION:
-                for path in filter(self._job.policy.databases.had_rows, databases_of(execution)):
-                    self._add_doubt(path, execution)
-            if not execution.has_ended:
-                # It may have committed. Other tasks may have as well, so this is no reason to stop.
-                for path, found in execution.opened_databases.items():
-                    if self._job.policy.databases.has_changed(path, found):
-                        self._doubtful.add(path)
+                if effect.is_move or effect.is_rewritten_by_task:
+                    continue
+                if any(is_within(effect.path, source) for source in sources):
+                    self._after_moves.append(effect)
+                else:
+                    chosen.append(effect)
+            self._add_databases(execution)
         return self._add_effects(chosen)
+
+    def _add_databases(self, execution: Execution) -> None:
+        """A commit cannot be rolled back, so it leads to a warning or a stop."""
+        databases = self._job.policy.databases
+        if execution.function != LIBRARY_FUNCTION:
+            for path in databases_of(execution):
+                if databases.had_rows(path):
+                    self._add_doubt(path, execution)
+        if not execution.has_ended:
+            # It may have committed. Other tasks may have as well, so this is no reason to stop.
+            for path, found in execution.opened_databases.items():
+                if databases.has_changed(path, found):
+                    self._doubtful.add(path)
 
     def _add_effects(self, effects: Collection[Effect]) -> RollbackPlan:
         by_path: dict[str, set[Effect]] = collections.defaultdict(set)
@@ -82,9 +95,10 @@ class RollbackPlan:
         return self
 
     def _add_moves(self, effects: Sequence[Effect]) -> list[str]:
-        """Takes the effects of one execution, and returns the paths that will come back."""
+        """Plans to reverse the moves among one execution's effects, last first. Returns their source paths."""
         sources: list[str] = []
-        for arrival in (effect for effect in reversed(effects) if effect.is_arrival):
+        arrivals = [effect for effect in effects if effect.is_arrival]
+        for arrival in reversed(arrivals):
             source = arrival.change.path
             if os.path.lexists(source):
                 continue
@@ -99,6 +113,7 @@ class RollbackPlan:
         return sources
 
     def _is_as_moved(self, arrival: Effect, effects: Sequence[Effect]) -> bool:
+        """True if nobody but the task itself has changed the destination since the move."""
         change = arrival.change
         if change.before != FOLDER or not os.path.isdir(arrival.path):
             return stamps.are_equal(stamps.of_output(arrival.path), change.before)
@@ -113,20 +128,21 @@ class RollbackPlan:
         return stamps.of_tree(arrival.path, before) == change.data.decode()
 
     def _add_file(self, history: FileHistory, chosen: set[Effect]) -> None:
+        """Plans the rollback of the chosen effects on one path."""
         statuses = {effect: self._effects.status_of(effect) for effect in chosen}
         if Status.ALTERED in statuses.values():
             if self._job.script.has_edited(history.path):
                 self._add_doubt(history.path, next(iter(chosen)).execution)
-                return
-            self.obstacles[history.path] = OTHER_WRITER
+            else:
+                self.obstacles[history.path] = OTHER_WRITER
             return
         known = history.statuses()
         present = [effect for effect in history.effects if known[effect] in (Status.PRESENT, Status.SUPERSEDED)]
-        index = next((index for index, effect in enumerate(present) if effect in chosen), len(present))
-        if not all(effect.is_append for effect in present[index:]):
-            self._add_write(history, present, index)
+        first_chosen = next((index for index, effect in enumerate(present) if effect in chosen), len(present))
+        if not all(effect.is_append for effect in present[first_chosen:]):
+            self._add_write(history, present, first_chosen)
         elif writers := [effect for effect in chosen if not effect.obstructs_repetition]:
-            later = [each for each in history.effects if each.change.time > writers[0].change.time]
+            later = [effect for effect in history.effects if effect.change.time > writers[0].change.time]
             self._forget_dependents(writers[0], later)
         elif any(effect.is_append for effect in chosen):
             self._add_cut(history.locate_appends(), chosen)
@@ -142,6 +158,7 @@ class RollbackPlan:
     # Appends.
 
     def _add_cut(self, appended: AppendedBytes, chosen: set[Effect]) -> None:
+        """Plans to cut the chosen appends out of the file, if it is certain which bytes are theirs."""
         path = appended.path
         effects = [effect for effect in appended.ranges if effect in chosen]
         others = [effect for effect in appended.ranges if effect not in chosen and appended.ranges[effect]]
@@ -153,11 +170,14 @@ class RollbackPlan:
             if any(self._effects.is_settled(effect.execution) for effect in others):
                 self._add_doubt(path, effects[0].execution)
                 return
-            effects, others = list(appended.ranges), []
+            # The header must come first again, so all the tasks that have appended run again.
+            effects = list(appended.ranges)
+            others = []
         cuts = appended.ranges_of(effects)
         unrecorded = [effect.execution for effect in effects if _may_have_unrecorded_bytes(appended, effect)]
         if unrecorded and self._effects.runs[unrecorded[0].run].was_alive_at(stamps.mtime_ns_in(appended.stamp) / 1e9):
-            # The time will not tell this again, once other tasks have appended.
+            # The modification time shows that the unknown bytes are the killed task's. Later appends will overwrite
+            # that evidence, so its effects are forgotten now.
             self._steps.append(_Step(path, [effect for effect in effects if not effect.execution.has_ended]))
             self._add_doubt(path, unrecorded[0])
             return
@@ -193,7 +213,7 @@ class RollbackPlan:
         return script.may_have_appended(effect.path, effect.execution.is_finished)
 
     def _forget_lost_appends(self, appended: AppendedBytes) -> None:
-        """Otherwise each of their tasks would search the file again."""
+        """Forgets all appends that the file has lost. Otherwise each of their tasks would search the file again."""
         lost = []
         for effect, status in appended.statuses.items():
             if status is Status.GONE and not appended.ranges[effect] and effect.execution.run < self._job.run:
@@ -204,11 +224,12 @@ class RollbackPlan:
 
     def _add_write(self, history: FileHistory, present: Sequence[Effect], index: int) -> None:
         """Rolls back `present[index]`, and with it all later effects on the file."""
-        effect, later = present[index], present[index + 1 :]
+        effect = present[index]
+        later = present[index + 1 :]
         if effect.is_cumulative or effect.consumes_input:
             self._add_update(history, present, index)
             return
-        if self._must_vanish(effect, history.stamp()) and effect.can_restore:
+        if self._needs_rollback(effect, history.stamp()) and effect.can_restore:
             is_replaced = any(not other.is_cumulative and other.execution.is_finished for other in later)
             if not is_replaced and self._find_obstacle(history, present[index:]) is None:
                 self._add_restore(history, present[index:])
@@ -220,17 +241,19 @@ class RollbackPlan:
         self._forget_dependents(effect, later)
 
     def _forget_dependents(self, effect: Effect, later: Sequence[Effect]) -> None:
-        """The task writes the file anew, so whatever has built on it must follow again."""
+        """The task writes the file anew, so the tasks that have built on it must run again too."""
         if any(other.is_cumulative or other.after == MISSING for other in later):
             unsettled = [other for other in later if not self._effects.is_settled(other.execution)]
             self._steps.append(_Step(effect.path, [effect, *unsettled]))
 
-    def _must_vanish(self, effect: Effect, stamp: str) -> bool:
+    def _needs_rollback(self, effect: Effect, stamp: str) -> bool:
+        """False if the file can stay until the task overwrites it."""
         execution = effect.execution
         # A cache that other tasks have used is complete, and they would all lose their results.
         readers = [reader for reader in self._effects.readers_of(effect, stamp) if reader.is_finished]
         if any(reader.function == execution.function or not execution.is_finished for reader in readers):
             return False
+        # A folder that the task creates can be removed only if it is empty.
         folder = effect.path
         while (folder := os.path.dirname(folder)) != "/":
             if (execution, folder) in self._new_folders:
@@ -238,18 +261,21 @@ class RollbackPlan:
         return effect.obstructs_repetition
 
     def _add_update(self, history: FileHistory, present: Sequence[Effect], index: int) -> None:
-        effect, path, stamp = present[index], history.path, history.stamp()
+        """Plans to restore the file to a saved state from before `present[index]`, which has built on its contents."""
+        effect = present[index]
+        path = history.path
+        stamp = history.stamp()
         # A task that has waited for a lock has recorded the state before the update of the lock's holder.
         while index > 0 and (not present[index].can_restore or present[index].before == present[index - 1].before):
             index -= 1
         affected = present[index:]
-        is_recorded = any(each.after is not None and have_same_version(each.after, stamp) for each in affected)
+        is_recorded = any(other.after is not None and have_same_version(other.after, stamp) for other in affected)
         if not affected[0].can_restore:
             if effect.is_in_place and len(present) > 1:
                 self._add_doubt(path, effect.execution)
             else:
                 self.obstacles[path] = _LOST_INPUT
-        elif not is_recorded and any(each.is_in_place and not each.execution.has_ended for each in affected):
+        elif not is_recorded and any(other.is_in_place and not other.execution.has_ended for other in affected):
             self._add_doubt(path, effect.execution)
         elif (obstacle := self._find_obstacle(history, affected)) is not None:
             self.obstacles[path] = obstacle
@@ -260,25 +286,8 @@ class RollbackPlan:
         """Why the file cannot go back to its state before these effects, which are its last."""
         if any(self._effects.is_settled(effect.execution) for effect in effects):
             return _RELIED_ON
-        own = {stamps.project(stamps.STATUS, effect.at_close or effect.after or effect.before) for effect in effects}
-        if not effects[-1].is_append:
-            for effect in effects:
-                if effect.is_cumulative and effect.after and stamps.project(stamps.STATUS, effect.after) not in own:
-                    return OTHER_WRITER
-        own.add(stamps.project(stamps.STATUS, effects[0].before))
-        own.update(stamps.project(stamps.STATUS, effect.snapshot.stamp) for effect in effects if effect.snapshot)
-        size = max(0, stamps.size_in(effects[0].before))
-        for earlier, later in itertools.pairwise(effects):
-            if earlier.is_append:
-                size += sum(span.length for span in earlier.spans.values())
-                if not later.is_append and stamps.size_in(later.before) != size:
-                    return OTHER_WRITER
-            else:
-                size = max(0, stamps.size_in(later.before))
-            if earlier.after is None or stamps.are_equal(earlier.after, later.before):
-                continue
-            if stamps.project(stamps.STATUS, later.before) not in own:
-                return OTHER_WRITER
+        if _show_other_writer(effects):
+            return OTHER_WRITER
         if effects[-1].is_append:
             appended = history.locate_appends()
             if (ranges := appended.ranges_of(appended.ranges)) and appended.has_gap_after(ranges[0].start):
@@ -296,6 +305,7 @@ class RollbackPlan:
         self._add_step(_Step(history.path, effects, None if is_set_aside else restore))
 
     def _add_step(self, step: _Step) -> None:
+        """A copy of a project must not change the files of the original."""
         if step.action is None or not self._may_be_of_original(step.effects[0]):
             self._steps.append(step)
         elif any(effect.is_cumulative for effect in step.effects):
@@ -309,7 +319,7 @@ class RollbackPlan:
         return relocation.may_be_of_original(effect.path) or relocation.may_be_of_original(effect.change.path)
 
     def _add_doubt(self, path: str, execution: Execution) -> None:
-        """An effect that stays stops the run, unless the job is unedited and nobody else has touched the file."""
+        """For an effect that cannot be rolled back. It only warns if the job is unedited and the only writer."""
         if self._job.policy.databases.has_other_writer(path):
             self.obstacles[path] = OTHER_WRITER
         elif execution.is_reusable and self._job.has_changes():
@@ -323,7 +333,7 @@ class RollbackPlan:
         """Raises `ResumeError` if a task would repeat an effect."""
         if self.obstacles and not self._job.options.resume_anyway:
             reason = next(iter(self.obstacles.values()))
-            paths = [path for path, each in self.obstacles.items() if each == reason]
+            paths = [path for path, obstacle in self.obstacles.items() if obstacle == reason]
             raise overwritten_inputs(paths) if reason == _LOST_INPUT else repeated_effects(paths, reason)
 
     def execute(self) -> list[Effect]:
@@ -365,6 +375,32 @@ class RollbackPlan:
         return [arrival]
 
 
+def _show_other_writer(effects: Sequence[Effect]) -> bool:
+    """True if the stamps of these consecutive effects on a file show that something else has written in between."""
+    own = {stamps.project(stamps.STATUS, effect.at_close or effect.after or effect.before) for effect in effects}
+    # A file that has changed between its closing and the task's end must have been closed so by another of the tasks.
+    if not effects[-1].is_append:
+        for effect in effects:
+            if effect.is_cumulative and effect.after and stamps.project(stamps.STATUS, effect.after) not in own:
+                return True
+    own.add(stamps.project(stamps.STATUS, effects[0].before))
+    own.update(stamps.project(stamps.STATUS, effect.snapshot.stamp) for effect in effects if effect.snapshot)
+    # Each effect must begin with a state that one of them has left. An append leaves no stamp, so its size counts.
+    size = max(0, stamps.size_in(effects[0].before))
+    for earlier, later in itertools.pairwise(effects):
+        if earlier.is_append:
+            size += sum(span.length for span in earlier.spans.values())
+            if not later.is_append and stamps.size_in(later.before) != size:
+                return True
+        else:
+            size = max(0, stamps.size_in(later.before))
+        if earlier.after is None or stamps.are_equal(earlier.after, later.before):
+            continue
+        if stamps.project(stamps.STATUS, later.before) not in own:
+            return True
+    return False
+
+
 def _latest_change_below(folder: str) -> float:
     latest = 0.0
     for parent, _, names in os.walk(folder):
@@ -375,16 +411,22 @@ def _latest_change_below(folder: str) -> float:
 
 def _may_have_header(appended: AppendedBytes, effects: Sequence[Effect], others: Sequence[Effect]) -> bool:
     """The task that finds the file empty often writes a header, and would not do so again below the others' rows."""
-    first = next(
-        (effect for effect in effects if any(each.start == 0 for each in appended.ranges[effect].values())), None
-    )
+    first = _find_first_in_file(appended, effects)
     if first is None:
         return False
+    # Tasks that check for the file, or for its size, probably do so to decide about a header.
     probes = {stamps.EXISTENCE + appended.path, stamps.STATUS + appended.path}
     if any(not probes.isdisjoint(other.execution.inputs) for other in others):
         return True
-    # `tell` is not observed.
-    return _count_lines(first) > min(map(_count_lines, others))
+    # A check by `tell` is not observed, so an extra line also counts as a header.
+    return _count_lines(first) > min(_count_lines(other) for other in others)
+
+
+def _find_first_in_file(appended: AppendedBytes, effects: Sequence[Effect]) -> Effect | None:
+    for effect in effects:
+        if any(place.start == 0 for place in appended.ranges[effect].values()):
+            return effect
+    return None
 
 
 def _count_lines(effect: Effect) -> int:
@@ -400,8 +442,11 @@ def _may_have_unrecorded_bytes(appended: AppendedBytes, effect: Effect) -> bool:
 
 def _are_entangled(appended: AppendedBytes, effects: Sequence[Effect], others: Sequence[Effect]) -> bool:
     """True if measured bytes may include those of another task, or of a program that also appends to the file."""
-    cuts, kept, both = (appended.ranges_of(group) for group in (effects, others, [*effects, *others]))
-    if _count_bytes(both) < _count_bytes(cuts) + _count_bytes(kept):
+    cuts = appended.ranges_of(effects)
+    kept = appended.ranges_of(others)
+    both = appended.ranges_of([*effects, *others])
+    have_overlap = _count_bytes(both) < _count_bytes(cuts) + _count_bytes(kept)
+    if have_overlap:
         return True
     for effect in effects:
         for span in effect.spans.values():

@@ -12,7 +12,7 @@ from starling._core.session import Session
 from starling._dask_compat.function_names import name_of
 from starling._resume.fingerprints import rules
 from starling._resume.fingerprints.hashing import Facts, Hasher, looks_like_path
-from starling._resume.fingerprints.rules import Call, Effect, NotResumableError
+from starling._resume.fingerprints.rules import Call, FileAccess, NotResumableError
 from starling._resume.journal import save_requests
 from starling._resume.journal.executions import Execution
 from starling._resume.journal.records import RECEIPT, Kind, digest, in_epoch
@@ -64,21 +64,21 @@ def apply_rule(job: JournalRun, hasher: Hasher, call: Call, traits: Traits) -> b
         call = Call(function.func, (*function.args, *args), {**function.keywords, **kwargs})
     name = name_of(call.function)
     try:
-        effect: Effect | None = rules.CALL_RULES[name](job, call)
+        access: FileAccess | None = rules.CALL_RULES[name](job, call)
     except Exception as error:
         is_expected = isinstance(error, NotResumableError)
         traits.obstacle = str(error) if is_expected else f"the files of {name} cannot be examined ({error!r})"
         return b""
-    if effect is None:
+    if access is None:
         return None
     # The rule knows the files better than their names would tell.
     facts = Facts()
-    identity = hasher.encode((name, effect.identity), facts)
-    if effect.stamps is not None:
-        traits.input_stamps += hasher.encode([effect.stamps], facts)
+    identity = hasher.encode((name, access.identity), facts)
+    if access.stamps is not None:
+        traits.input_stamps += hasher.encode([access.stamps], facts)
         traits.input_name = job.files.last_input
-    if effect.outputs is not None:
-        traits.outputs = [*traits.outputs, effect.outputs]
+    if access.outputs is not None:
+        traits.outputs = [*traits.outputs, access.outputs]
     traits.obstacle = traits.obstacle or facts.obstacle
     return identity
 

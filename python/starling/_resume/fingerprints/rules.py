@@ -31,7 +31,7 @@ class Call(NamedTuple):
     kwargs: Mapping[str, Any]
 
 
-class Effect(NamedTuple):
+class FileAccess(NamedTuple):
     """What a call does with files."""
 
     identity: Any
@@ -43,7 +43,7 @@ class Effect(NamedTuple):
     """What it writes. The task and its dependents are skipped only while these are intact."""
 
 
-CALL_RULES: Final[dict[str, Callable[[JournalRun, Call], Effect | None]]] = {}
+CALL_RULES: Final[dict[str, Callable[[JournalRun, Call], FileAccess | None]]] = {}
 """Called for each call of the function, each time that it is submitted. `None` declines."""
 OBJECT_RULES: Final[dict[str, Callable[[JournalRun, Any], Any]]] = {}
 """Called for the instances of a class and its subclasses, at any depth. The result is hashed instead of the object."""
