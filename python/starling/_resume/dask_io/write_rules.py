@@ -68,10 +68,10 @@ def _write_parquet(job: JournalRun, call: Call) -> FileAccess:
 def _write_parquet_with_manifest(job: JournalRun, call: Call) -> FileAccess:
     """For the task of `_shuffle/frames/stale_files.py`, whose folder is another in each run."""
     writer, frame, number, manifest_folder = call.args
-    effect = _write_parquet(job, Call(writer, (frame, (number,)), {}))
-    assert isinstance(effect.outputs, PartitionedFiles)
-    effect.outputs.manifest_folder = posixpath.basename(manifest_folder)
-    return effect
+    access = _write_parquet(job, Call(writer, (frame, (number,)), {}))
+    assert isinstance(access.outputs, PartitionedFiles)
+    access.outputs.manifest_folder = posixpath.basename(manifest_folder)
+    return access
 
 
 def parquet_file_name(name_function: Any, number: int) -> str:
