@@ -2,23 +2,18 @@
 
 from __future__ import annotations
 
-import os
 import pickle
-import sys
 import traceback
-import types
 from collections.abc import Callable
 from typing import Final
 
 from starling import errors
-from starling._protocol import exception_pickles, plain_pickles
+from starling._protocol import exception_pickles, plain_pickles, tracebacks
 
 _PICKLE_MAX: Final = 16 * 1024
 _FRAMING_BYTES: Final = 64
 """The pickle overhead of the tuple that holds an exception, its traceback entries and its cause."""
 _FRAMES_MAX: Final = 64
-_PACKAGE_DIRECTORY: Final = os.path.dirname(os.path.dirname(__file__)) + os.sep
-"""This package's directory. Its frames are omitted from tracebacks."""
 CONTROL_ESCAPES: Final = {
     code: f"\\u{code:04x}" for code in [*range(0x20), *range(0x7F, 0xA0)] if chr(code) not in "\n\t"
 }
@@ -43,19 +38,13 @@ def pack(error: BaseException) -> tuple[str, bytes]:
 
 
 def _pack(error: BaseException, max_bytes: int) -> bytes:
-    entries = [(entry.filename, entry.lineno or 0, entry.name) for entry in traceback.extract_tb(error.__traceback__)]
-    entries = [entry for entry in entries if not _is_internal(entry[0])][-_FRAMES_MAX:]
+    entries = [entry[:3] for entry in tracebacks.entries_of(error.__traceback__)[-_FRAMES_MAX:]]
     max_bytes -= len(pickle.dumps(entries, 5)) + _FRAMING_BYTES
     if max_bytes < 0:
         return b""
     pickled = exception_pickles.dumps(error, max_bytes)
     cause = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
     return pickle.dumps((pickled, entries, _pack(cause, max_bytes - len(pickled)) if cause is not None else b""), 5)
-
-
-def _is_internal(filename: str) -> bool:
-    # The functions in `_testing` are tasks.
-    return filename.startswith(_PACKAGE_DIRECTORY) and not filename.startswith(_PACKAGE_DIRECTORY + "_testing")
 
 
 def _unpickle(pickled: bytes, text: str) -> BaseException:
@@ -78,19 +67,4 @@ def unpack(
     if cause:
         # The class may be frozen.
         object.__setattr__(error, "__cause__", unpack(reason, "an earlier exception", cause, load))
-    return error.with_traceback(_traceback(entries))
-
-
-def _traceback(entries: list[tuple[str, int, str]]) -> types.TracebackType | None:
-    """Builds a traceback from `(filename, line, function)` entries."""
-    following = None
-    for filename, line, name in reversed(entries):
-        code = compile("frame = _getframe()", filename, "exec").replace(co_name=name)
-        if sys.version_info >= (3, 11):
-            code = code.replace(co_qualname=name)
-        namespace = {"_getframe": sys._getframe, "__name__": name}
-        exec(code, namespace)
-        frame = namespace["frame"]
-        assert isinstance(frame, types.FrameType)
-        following = types.TracebackType(following, frame, -1, line)
-    return following
+    return error.with_traceback(tracebacks.build([tracebacks.Entry(*entry) for entry in entries]))
