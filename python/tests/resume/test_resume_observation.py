@@ -24,6 +24,7 @@ import resume_programs
 from resumed_runs import count_call
 
 from starling import Client, LocalCluster, ResumeError
+from starling._resume.effects.table_copies import TableCopies
 from starling._resume.journal import contents, records
 from starling._resume.journal.folder import LocalFolder, open_folder
 from starling._resume.journal.writer import Destination, Writer
@@ -202,10 +203,14 @@ ADDITIONS = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize("statements", RESETS + ADDITIONS)
-def test_a_script_that_resets_a_table_of_finished_tasks_stops_the_run(job: Job, statements: str) -> None:
+@pytest.mark.parametrize("check_same_thread", [True, False])
+def test_a_script_that_resets_a_table_of_finished_tasks_stops_the_run(
+    job: Job, statements: str, check_same_thread: bool
+) -> None:
     def resume(**options: Any) -> None:
         with Client(job.cluster, resume=job.folder / "journal", **options) as client:
-            with contextlib.closing(sqlite3.connect(job.folder / "db")) as database:
+            database = sqlite3.connect(job.folder / "db", check_same_thread=check_same_thread)
+            with contextlib.closing(database):
                 database.executescript(statements)
             client.submit(job.wrap(function), 1).result()
 
@@ -221,8 +226,34 @@ def test_a_script_that_resets_a_table_of_finished_tasks_stops_the_run(job: Job, 
         with pytest.raises(ResumeError, match="dropped, updated or deleted from the table results of"):
             resume()
         statements = "UPDATE results SET value = 0"
+        # After most of the resets, this one changes no row.
+        with pytest.raises(ResumeError, match="dropped, updated or deleted from the table results of"):
+            resume()
     resume(resume_anyway=statements not in ADDITIONS)
     assert (job.folder / "log").stat().st_size == 2
+
+
+@pytest.mark.parametrize(
+    ("statements", "reset"),
+    [
+        ("DELETE FROM twins WHERE rowid = 1", {"twins"}),
+        ("UPDATE twins SET weight = 'A'", {"twins"}),
+        ("ALTER TABLE twins RENAME COLUMN weight TO other", {"twins"}),
+        ('DROP TABLE "Odd "" name"', {'odd " name'}),
+        ("INSERT INTO twins (weight) VALUES ('a'), (NULL); ALTER TABLE twins ADD COLUMN note; VACUUM", set()),
+    ],
+)
+def test_a_comparison_finds_the_tables_that_have_lost_rows(tmp_path: Path, statements: str, reset: set[str]) -> None:
+    path = tmp_path / "a?b"
+    with contextlib.closing(sqlite3.connect(path)) as database:
+        database.executescript(
+            "CREATE TABLE twins (weight COLLATE NOCASE, size AS (length(weight)));"
+            "INSERT INTO twins VALUES ('a'), ('a'), (NULL);"
+            'CREATE TABLE "Odd "" name" (x PRIMARY KEY) WITHOUT ROWID'
+        )
+        with contextlib.closing(TableCopies(str(path))) as copies:
+            database.executescript(statements)
+            assert copies.find_reset_tables() == reset
 
 
 SHARED_CONNECTION = """

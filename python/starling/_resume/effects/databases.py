@@ -15,8 +15,11 @@ from starling._resume.summary import announce, enumerate_files
 from starling.errors import ResumeError
 
 if TYPE_CHECKING:
+    from starling._resume.effects.table_copies import TableCopies
     from starling._resume.journal_run import JournalRun
 
+_COPIED_BYTES_MAX: Final = 256 * 1024 * 1024
+"""A larger database is not copied, since that and the comparison would delay the run by more than seconds."""
 _QUOTED_TABLES: Final = (
     "SELECT replace(name, '\"', '\"\"') FROM sqlite_master WHERE type = 'table' AND name NOT GLOB 'sqlite_*'"
 )
@@ -45,6 +48,39 @@ class Databases:
         """The databases that no recorded task has left in their present state."""
         self._emptied: set[str] = set()
         self._foreign = {path for path in self._changed if _was_written_between_runs(job, path)}
+        self._uncopied = {os.path.realpath(path) for path in recorded}
+        """Each is copied at most once, since a script may open a connection for each of its tasks."""
+        self._copies: dict[str, TableCopies] = {}
+
+    def copy_tables(self, path: str) -> None:
+        """Called when the script opens a connection whose statements cannot be watched."""
+        # Python may be built without this module.
+        import sqlite3
+
+        from starling._resume.effects.table_copies import TableCopies
+
+        # Once tasks run, a comparison could not tell their changes from the script's.
+        if path not in self._uncopied or self._job.has_started_tasks or self._job.options.resume_anyway:
+            return
+        self._uncopied.discard(path)
+        if stamps.size_in(stamps.status(path)) <= _COPIED_BYTES_MAX:
+            with contextlib.suppress(sqlite3.Error):
+                self._copies[path] = TableCopies(path)
+
+    def compare_tables(self) -> None:
+        """Called before each submission. Finds the tables that the script has reset since `copy_tables`."""
+        if not self._copies:
+            return
+        import sqlite3
+
+        while self._copies:
+            path, copies = self._copies.popitem()
+            with contextlib.closing(copies), contextlib.suppress(sqlite3.Error):
+                self._job.script.note_reset_tables(path, copies.find_reset_tables())
+
+    def close(self) -> None:
+        for copies in self._copies.values():
+            copies.close()
 
     def has_other_writer(self, path: str) -> bool:
         return path in self._foreign

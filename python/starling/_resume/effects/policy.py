@@ -146,6 +146,7 @@ class EffectPolicy:
         self.other_tasks.recognize(executions | effects.planned)
         self.check_files(functions)
         if not self._job.options.resume_anyway:
+            self.databases.compare_tables()
             for execution in effects.planned - executions:
                 self.databases.check_skipping(execution)
         self._has_checked_files = True
@@ -203,6 +204,7 @@ class EffectPolicy:
 
     def finish(self) -> None:
         """Notes the outputs of the tasks that this run has not submitted, and warns if it has rolled any back."""
+        self.databases.close()
         self._job.unused_outputs |= self.other_tasks.find_outputs()
         if missing := {effect.path for effect in self._rolled_back if self._is_missing(effect)}:
             warn(

@@ -71,6 +71,7 @@ class Accesses:
         self._named: dict[str, tuple[str, bool]] = {}
         self._databases: dict[str, tuple[Caller, dict[str, str]]] = {}
         self._tables: dict[str, set[str]] = {}
+        self._shared_databases: set[str] = set()
         self._change_count = self._snapshot_count = 0
         self._has_subprocess = False
 
@@ -284,6 +285,10 @@ class Accesses:
             if caller.function is not None:
                 self._recorder.log(Kind.DATABASE, self.id, encode_json([path, found]))
 
+    def open_shared_database(self, caller: Caller, path: str) -> None:
+        """This connection may change any table unobserved, so a record of the other connections' would be partial."""
+        self._shared_databases.add(path)
+
     def change_table(self, caller: Caller, path: str, table: str, keeps_rows: bool) -> None:
         self._tables.setdefault(path, set()).add(table)
 
@@ -339,7 +344,7 @@ class Accesses:
             else:
                 self._inputs[stamps.DATABASE + path] = stamps.status(path)
                 self._begin(caller)
-                if path in self._tables:
+                if path in self._tables and path not in self._shared_databases:
                     self._recorder.log(Kind.TABLES, self.id, encode_json([path, sorted(self._tables[path])]))
                 self.has_updates = True
                 self.escape(caller, f"the database {path}")

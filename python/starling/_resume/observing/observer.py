@@ -24,7 +24,15 @@ if TYPE_CHECKING:
 
 _KEPT_INPUTS_MAX: Final = 200_000
 _TOO_MANY: Final = stamps.STATUS + "/", stamps.MISSING
-_READ_ONLY_ACTIONS: Final = ("read", "escape", "open_database", "change_table", "stamp", "end_native_appends")
+_READ_ONLY_ACTIONS: Final = (
+    "read",
+    "escape",
+    "open_database",
+    "open_shared_database",
+    "change_table",
+    "stamp",
+    "end_native_appends",
+)
 _SYSTEM_FOLDERS: Final = (
     *("/proc/", "/sys/", "/dev/", "/run/secrets/", "/var/run/", "/bin/", "/lib/", "/lib64/"),
     *(f"/usr/{name}/" for name in ("bin", "lib", "lib64", "share")),

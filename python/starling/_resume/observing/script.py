@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import logging
 import os
 import sys
@@ -65,6 +66,8 @@ class ScriptFiles:
             table, keeps_rows = details
             if not keeps_rows:
                 self.reset_tables.setdefault(os.path.realpath(name), set()).add(str(table))
+        elif action == "open_shared_database":
+            self._job.policy.databases.copy_tables(os.path.realpath(name))
         if action == "move" and len(self._renamed_from) < _PATHS_MAX:
             self._renamed_from[str(details[0])] = name
             self._note_write(str(details[0]), is_edit=details[0] in self._read)
@@ -121,6 +124,13 @@ class ScriptFiles:
                 self._remember(_verb_for_line(line), path)
         else:
             self._remember("appends unknown bytes to", path)
+
+    def note_reset_tables(self, path: str, tables: set[str]) -> None:
+        """For those that a comparison has found. Later runs get them too, where the same reset may change no row."""
+        known = set(json.loads(self._recall("has reset tables of", path) or b"[]"))
+        if not tables <= known:
+            self._job.write_note(_note_name("has reset tables of", path), json.dumps(sorted(known | tables)).encode())
+        self.reset_tables.setdefault(path, set()).update(known, tables)
 
     def warn_of_appends(self) -> None:
         """A skipped task returns its result again, and the script cannot tell."""

@@ -4,7 +4,7 @@ SQLite asks a connection's authorizer about each table while it compiles a state
 connection comes too early to set one, so `connect` is wrapped. A program's own authorizer replaces ours.
 
 A connection that threads may share gets no callbacks. SQLite calls those with the connection's mutex held, and Python
-holds the GIL while it waits for that mutex, so two threads would deadlock.
+holds the GIL while it waits for that mutex, so two threads would deadlock. It is reported as `open_shared_database`.
 """
 
 from __future__ import annotations
@@ -86,11 +86,12 @@ def _is_for_exclusive_pool(frame: types.FrameType | None) -> bool:
 
 
 def _watch(frame: types.FrameType, connection: Any, name: Any, has_one_thread: object) -> None:
-    if not (has_one_thread or _is_for_exclusive_pool(frame)):
-        return
     path = path_of(name)
     library = sys.modules["sqlite3"]
     if path is None or not isinstance(connection, library.Connection):
+        return
+    if not (has_one_thread or _is_for_exclusive_pool(frame)):
+        observer.report(frame, "open_shared_database", path)
         return
     watcher = _Watcher(path)
     try:
