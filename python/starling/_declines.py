@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
-import dataclasses
 from collections.abc import Hashable, Iterator
 from typing import Final
 
+OBSERVED_BY_JOURNAL: Final = "a journal observes each task"
+OLDER_NODE: Final = "a node runs an earlier release"
 
-@dataclasses.dataclass
+
 class Decline:
     """How often a pass has given one reason."""
 
-    count: int
-    first_key: Hashable | None
+    def __init__(self, first_key: Hashable | None) -> None:
+        self.first_key = first_key
+        self.count = 0
 
 
 _declines: Final = contextvars.ContextVar[dict[str, Decline] | None]("declines", default=None)
@@ -28,7 +30,7 @@ def note_decline(reason: str, key: Hashable | None = None) -> None:
     """
     declines = _declines.get()
     if declines is not None:
-        declines.setdefault(reason, Decline(count=0, first_key=key)).count += 1
+        declines.setdefault(reason, Decline(key)).count += 1
 
 
 @contextlib.contextmanager

@@ -18,7 +18,8 @@ from typing import Final, NamedTuple
 from starling.errors import FutureCancelledError, OptimizationWarning, StarlingError
 
 STRICT_VARIABLE: Final = "STARLING_STRICT_OPTIMIZATIONS"
-"""If it is 1, each failure is raised. Unlike a filter of warnings, that also fails the tasks of local workers."""
+"""If it is 1, each failure is raised, and graphs are validated. Unlike a filter of warnings, that also fails the tasks
+of local workers."""
 DELIBERATE: Final = (FutureCancelledError, OptimizationWarning, StarlingError)
 """These are raised on purpose: a refusal, a journal's check, a lost cluster, or a warning that counts as an error."""
 _CAUSE_CHARACTERS_MAX: Final = 500

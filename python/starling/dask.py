@@ -1,7 +1,7 @@
 """Computes Dask collections on a cluster.
 
-Dask passes an expression, which is lowered to a task graph, and the keys to compute. The passes in `_graph` then submit
-that graph.
+Dask passes an expression, which is lowered to a task graph, and the keys to compute. That graph goes through the passes
+of `_passes.py`, and is submitted.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from dask.core import flatten
 from dask.delayed import delayed
 from dask.optimization import cull
 
-from starling._blocks.passes import join_unknown, rewrite_blocks
+from starling import _passes
 from starling._core import source_changes
 from starling._core.garbage_collection import paused_gc
 from starling._core.keys import has_token
@@ -31,12 +31,10 @@ from starling._graph.graph import Item, TaskGraph
 from starling._graph.graph import layer_of as _name_of
 from starling._graph.options import with_annotations
 from starling._graph.pickling import Runners
-from starling._graph.pipeline import Pass, submit_graph
+from starling._graph.pipeline import PassSettings, submit_graph
 from starling._graph.planning_notice import PlanningNotice
 from starling._graph.target import Target
 from starling._protocol import call_format, serialization
-from starling._shuffle.halos import join_halos
-from starling._shuffle.passes import SHUFFLE_PASSES
 from starling._shuffle.stages import Staging, submit_in_stages
 from starling.errors import ClusterLost, FutureCancelledError, StarlingError
 from starling.future import Future, futures_of
@@ -48,14 +46,6 @@ else:
     __getattr__ = lazy_exports(__name__, "starling.client", "Client", "VersionMismatch")
 
 _TRAVERSED: Final = (list, set, tuple, dict, Iterator)
-_PASSES: Final = SHUFFLE_PASSES._replace(
-    after_splitting=(
-        *SHUFFLE_PASSES.after_splitting,
-        Pass(rewrite_blocks, is_optional=True),
-        Pass(join_halos, is_optional=True),
-        Pass(join_unknown, is_optional=True),
-    )
-)
 
 
 def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: bool = True, **options: Any) -> Any:
@@ -84,12 +74,13 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
 
 def _get(client: Client, dsk: Any, keys: Any, sync: bool, options: Mapping[str, Any]) -> Any:
     notice = PlanningNotice(find_arrays(dsk))
+    settings = _passes.read_settings()
     with paused_gc(), notice.watch():
-        lowered = graphs.lower(dsk, keys, _lowers_for_retries(client, options))
+        lowered = _passes.lower(dsk, keys, settings, _lowers_for_retries(client, options))
     lowered = lowered._replace(keys=[lowered.keys, repetition.appending_keys(lowered.graph)])
     staging = Staging.BLOCKING if sync else Staging.NONE
     futures = graphs.map_keys(
-        lowered.keys, _submit_lowered(client, lowered, options, not sync, staging, notice).__getitem__
+        lowered.keys, _submit_lowered(client, lowered, options, not sync, staging, notice, settings).__getitem__
     )
     if not sync:
         return futures[0]
@@ -130,8 +121,11 @@ def persist(client: Client, collections: Any, optimize_graph: bool = True, **opt
 
 def submit_unlisted(client: Client, expression: Any) -> list[list[Task]]:
     """See `Client._submit_unlisted`."""
-    lowered = graphs.lower(expression, expression.__dask_keys__())
-    futures = _submit_lowered(client, lowered, {}, keeps_futures=False, staging=Staging.NONE, notice=PlanningNotice({}))
+    settings = _passes.read_settings()
+    lowered = _passes.lower(expression, expression.__dask_keys__(), settings)
+    futures = _submit_lowered(
+        client, lowered, {}, keeps_futures=False, staging=Staging.NONE, notice=PlanningNotice({}), settings=settings
+    )
     return [[futures[key]._task for key in flatten([keys])] for keys in lowered.keys]
 
 
@@ -175,11 +169,14 @@ def _submit_together(
     """
     positions = [position for position, value in enumerate(values) if is_dask_collection(value)]
     notice = PlanningNotice(find_arrays_of(values[position] for position in positions))
+    settings = _passes.read_settings()
     with paused_gc(), notice.watch():
         chosen = [values[position] for position in positions]
         has_retries = _lowers_for_retries(client, options)
-        lowered, collections = graphs.lower_collections(chosen, optimize_graph, finalize, has_retries)
-    futures = _submit_lowered(client, lowered, options, keeps_futures=True, staging=Staging.DEFERRED, notice=notice)
+        lowered, collections = _passes.lower_collections(chosen, optimize_graph, finalize, settings, has_retries)
+    futures = _submit_lowered(
+        client, lowered, options, keeps_futures=True, staging=Staging.DEFERRED, notice=notice, settings=settings
+    )
     copies = ({key: Future(futures[key]._task, client, futures[key].key) for key in keys} for keys in lowered.keys)
     return list(zip(positions, collections, copies, strict=True))
 
@@ -196,6 +193,7 @@ def _submit_lowered(
     keeps_futures: bool,
     staging: Staging,
     notice: PlanningNotice,
+    settings: PassSettings,
 ) -> dict[Any, Future]:
     """Submits the tasks that the keys need, and returns their futures. For `keeps_futures`, see :class:`TaskGraph`."""
     options, wanted = with_annotations(options), dict.fromkeys(flatten([lowered.keys]))
@@ -213,7 +211,7 @@ def _submit_lowered(
 
     def submit(stage: TaskGraph) -> dict[Any, Future]:
         with notice.watch(len(stage.nodes)):
-            return submit_graph(stage, target, _RUNNERS, _PASSES)
+            return submit_graph(stage, target, _RUNNERS, _passes.GRAPH_PASSES, settings)
 
     futures = submit_in_stages(tasks, target, submit, lowered.expression, staging)
     tasks.saver.label_futures(futures)

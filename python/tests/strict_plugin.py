@@ -1,4 +1,4 @@
-"""Makes a failed optimization an error, also in the programs and workers that tests start.
+"""Makes a failed optimization an error, and validates each graph, also in the programs and workers that tests start.
 
 A test of a fallback removes the variable.
 """

@@ -1,4 +1,4 @@
-"""The pass that fast blocks add to `_graph/pipeline.py`. This module imports no NumPy."""
+"""The passes of fast blocks, which `_passes.py` lists. This module imports no NumPy."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import Final
 
 from starling._blocks import settings
 from starling._dask_compat.known_functions import register_with_numpy
+from starling._declines import OBSERVED_BY_JOURNAL, note_decline
 from starling._graph.fusion import fusible_keys
 from starling._graph.graph import TaskGraph
 from starling._graph.target import Target
@@ -25,7 +26,10 @@ def rewrite_blocks(graph: TaskGraph, target: Target) -> None:
     """Fuses the tasks of arrays, lets their workers apply the rules, and batches those that are still small."""
     if not graph.block_bytes:
         return
-    applies_rules = not settings.why_not_applied(graph.block_bytes)
+    reason = settings.why_not_applied(graph.block_bytes)
+    if reason:
+        note_decline(reason)
+    applies_rules = not reason
     if not applies_rules and not _may_batch(graph):
         return
     from starling._blocks.graph.forms import Compiler
@@ -52,10 +56,16 @@ def _may_batch(graph: TaskGraph) -> bool:
 
 def join_unknown(graph: TaskGraph, target: Target) -> None:
     """Runs the known steps before and after an unknown function in its task."""
-    if not graph.block_bytes or graph.saver.observes_tasks or settings.why_not_applied(graph.block_bytes):
+    if not graph.block_bytes:
+        return
+    reason = OBSERVED_BY_JOURNAL if graph.saver.observes_tasks else settings.why_not_applied(graph.block_bytes)
+    if reason:
+        note_decline(reason)
         return
     bytes_min = min(_JOINED_BYTES_PER_TASK * len(graph.nodes), _ALWAYS_JOINED_BYTES)
     if settings.elements_min() == 1 or graph.block_bytes >= bytes_min:
         from starling._blocks.unknown.joining import join_neighbors
 
         join_neighbors(graph, target)
+    else:
+        note_decline("the blocks are too small for a graph with so many tasks")

@@ -9,7 +9,7 @@ import inspect
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from starling._dask_compat import lowering_passes, releases
+from starling._dask_compat import releases
 from starling._dask_compat.private_members import frame_class
 from starling.errors import VersionMismatch
 
@@ -46,20 +46,20 @@ __all__ = [
 ]
 
 
-def lower(dsk: Any, keys: Any, has_retries: bool = False) -> Lowered:
-    """The tasks of what Dask gives to a scheduler. The keys keep their nesting, but may change."""
-    return lowering_passes.run(
-        lower_graph(dsk, keys) if isinstance(dsk, Mapping) else lowering.lower_expression(dsk, keys, has_retries)
-    )
+def lower(dsk: Any, keys: Any, has_retries: bool = False, is_lazy: bool = True) -> Lowered:
+    """The tasks of what Dask gives to a scheduler. The keys keep their nesting, but may change. Unless `is_lazy`, Dask
+    itself expands even a large graph."""
+    if isinstance(dsk, Mapping):
+        return lower_graph(dsk, keys)
+    return lowering.lower_expression(dsk, keys, has_retries, is_lazy)
 
 
 def lower_collections(
-    collections: list[Any], optimize_graph: bool, finalize: bool, has_retries: bool = False
+    collections: list[Any], optimize_graph: bool, finalize: bool, has_retries: bool = False, is_lazy: bool = True
 ) -> tuple[Lowered, list[Any]]:
     """One graph for all collections, with a flat list of keys for each: the key of its result if `finalize`, and
     otherwise those of its partitions. Also returns the collections that can be rebuilt from these partitions."""
-    lowered, collections = lowering.lower_collections(collections, optimize_graph, finalize, has_retries)
-    return lowering_passes.run(lowered), collections
+    return lowering.lower_collections(collections, optimize_graph, finalize, has_retries, is_lazy)
 
 
 def accepts_rename(collection: Any) -> bool:

@@ -23,6 +23,7 @@ from dask.sizeof import sizeof
 
 from starling._dask_compat.lazy_tasks import BlockwiseLayer, ChainTask, LayerTask, ReductionLayer
 from starling._dask_compat.lowered import INLINE_BYTES_MAX
+from starling._declines import note_decline
 from starling._protocol import call_format, wire
 
 _BLOCKS_MIN: Final = 1000
@@ -40,16 +41,20 @@ def lower_lazily(expression: Any) -> dict[Any, GraphNode] | None:
     optimizer, arrays = expression.low_level_optimizer, sys.modules.get("dask.array.optimization")
     is_array = arrays is not None and optimizer is arrays.optimize
     if is_array and not (hasattr(arrays, "GETTERS") and hasattr(arrays, "_optimize_slices")):
+        note_decline("Dask's optimizer of arrays has changed")
         return None
     only_culls = optimizer is sys.modules["dask.delayed"].optimize and not config.get("optimization.fuse.delayed", None)
     if not (is_array or only_culls or optimizer is None):
+        note_decline("the collection has another optimizer")
         return None
     fuses_chains = is_array and config.get("optimization.fuse.active", None) is not False
     annotations = {name for layer in layers for name in layer.annotations or ()}
     if annotations & _REQUESTS if fuses_chains else annotations:
+        note_decline("a layer has annotations")
         return None
     # An `annotate` around `compute` applies to the layers that Dask's optimizer builds.
     if get_annotations():
+        note_decline("the call has annotations")
         return None
     graph, keys = expression.hlg, list(flatten(expression.__dask_keys__()))
     nodes, shared = _cull(_Layers(optimize_blockwise(graph, keys=keys) if is_array else graph), keys)

@@ -19,15 +19,15 @@ from starling._dask_compat.lowered import Lowered, largest_block_bytes, map_keys
 from starling._dask_compat.task_access import AccessFinder
 
 
-def lower_expression(expression: Any, keys: Any, has_retries: bool = False) -> Lowered:
+def lower_expression(expression: Any, keys: Any, has_retries: bool, is_lazy: bool) -> Lowered:
     """The tasks of an optimized expression."""
     fused, keys = _fuse(expression, keys, has_retries)
     names, block_bytes = list(_layer_names(expression)), largest_block_bytes(expression)
-    return _materialize(fused, keys)._replace(layer_names=names, expression=fused, block_bytes=block_bytes)
+    return _materialize(fused, keys, is_lazy)._replace(layer_names=names, expression=fused, block_bytes=block_bytes)
 
 
 def lower_collections(
-    collections: list[Any], optimize_graph: bool, finalize: bool, has_retries: bool = False
+    collections: list[Any], optimize_graph: bool, finalize: bool, has_retries: bool, is_lazy: bool
 ) -> tuple[Lowered, list[Any]]:
     # Dask sorts the collections of an expression by their optimizers, and does not restore their order.
     by_optimizer: dict[Any, dict[int, Any]] = {}
@@ -42,10 +42,10 @@ def lower_collections(
     for expressions in by_optimizer.values():
         roots = list(expressions.values())
         if finalize:
-            lowered = lower_expression(*optimize_results(roots), has_retries)
+            lowered = lower_expression(*optimize_results(roots), has_retries, is_lazy)
         else:
             optimized = _ExprSequence(*roots).optimize()
-            lowered = _materialize(optimized, optimized.__dask_keys__())._replace(expression=optimized)
+            lowered = _materialize(optimized, optimized.__dask_keys__(), is_lazy)._replace(expression=optimized)
         graph.update(lowered.graph)
         for position, collection_keys in zip(expressions, lowered.keys, strict=True):
             keys[position] = list(flatten([collection_keys]))
@@ -70,9 +70,9 @@ def roots_of(finalize: Any) -> list[Any]:
     return list(operand.operands) if isinstance(operand, _ExprSequence) else []
 
 
-def _materialize(expression: Any, keys: Any) -> Lowered:
+def _materialize(expression: Any, keys: Any, is_lazy: bool) -> Lowered:
     # Each operand of this class has its own optimizer.
-    operands = expression.operands if type(expression).__name__ == "_HLGExprSequence" else ()
+    operands = expression.operands if is_lazy and type(expression).__name__ == "_HLGExprSequence" else ()
     try:
         graphs = list(map(lower_lazily, operands))
     except _fallbacks.DELIBERATE:

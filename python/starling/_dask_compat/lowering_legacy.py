@@ -14,12 +14,12 @@ from starling._dask_compat.lowered import Lowered, lower_graph
 from starling._dask_compat.private_members import frame_class
 
 
-def lower_expression(expression: Any, keys: Any, has_retries: bool = False) -> Lowered:
+def lower_expression(expression: Any, keys: Any, has_retries: bool, is_lazy: bool) -> Lowered:
     return lower_graph(expression.__dask_graph__(), keys)
 
 
 def lower_collections(
-    collections: list[Any], optimize_graph: bool, finalize: bool, has_retries: bool = False
+    collections: list[Any], optimize_graph: bool, finalize: bool, has_retries: bool, is_lazy: bool
 ) -> tuple[Lowered, list[Any]]:
     frame = frame_class()
     graphs = [each.__dask_graph__() for each in collections if not isinstance(each, frame)]

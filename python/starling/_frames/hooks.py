@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from starling import _fallbacks
 from starling._core import journal_hooks, open_clients, task_context
 from starling._core.context_values import setting
-from starling._dask_compat import import_hooks, lowering_passes, patching, releases
+from starling._dask_compat import import_hooks, patching, releases
 from starling._dask_compat.private_members import frame_class
 from starling._dask_compat.sort_samples import SampleSeed, keep_divisions
 from starling._dask_hooks.scheduler import client_of, is_starling
@@ -96,7 +96,6 @@ def _attach(_: types.ModuleType) -> None:
     patching.attach("frame_persist", _persist)
     for key, wrapper in _TASK_HOOKS:
         patching.attach_while(_adjusts_tasks, key, f"_frames.{wrapper}")
-    lowering_passes.attach("_frames.tasks.csv_tasks:narrow_reads", _narrows_reads)
     patching.modify("quantile_seed", _attach_seed)
     patching.attach("lower_set_index", keep_divisions)
     patching.attach_while(
@@ -131,7 +130,8 @@ def _attach_seed(defaults: dict[str, Any]) -> None:
         _sample_seed.attach(defaults)
 
 
-def _narrows_reads() -> bool:
+def narrows_reads() -> bool:
+    """True within a computation of frames, if the engine's readers are available."""
     from starling._frames.settings import engine_status
 
     return _metas.get() is not None and not engine_status()

@@ -1,1 +1,1 @@
-"""Optimizes and submits Dask task graphs. `pipeline.py` lists the passes, which work on `graph.TaskGraph`."""
+"""Optimizes and submits Dask task graphs. `pipeline.py` runs the passes, which work on `graph.TaskGraph`."""

@@ -6,6 +6,7 @@ import sys
 
 from starling._dask_compat.fused_tasks import last_step
 from starling._dask_compat.graphs import GraphNode, Task
+from starling._declines import OBSERVED_BY_JOURNAL, OLDER_NODE, note_decline
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.splitting import selection_of
 from starling._graph.target import Target
@@ -14,7 +15,10 @@ from starling._protocol.fresh_lists import mark_intermediate
 
 def mark_partitions(graph: TaskGraph, target: Target) -> None:
     """Wraps the last step of each task that may give such a partition."""
-    if "dask.bag" not in sys.modules or graph.saver.observes_tasks:
+    if "dask.bag" not in sys.modules:
+        return
+    if graph.saver.observes_tasks:
+        note_decline(OBSERVED_BY_JOURNAL)
         return
     layers = _layers_of_partitions(graph)
     if not layers:
@@ -28,6 +32,8 @@ def mark_partitions(graph: TaskGraph, target: Target) -> None:
             marked[key] = Task(node.key, mark_intermediate, node)
     if marked and target.speaks_v13():
         graph.nodes = {**graph.nodes, **marked}
+    elif marked:
+        note_decline(OLDER_NODE)
 
 
 def _is_block(key: Key, node: GraphNode) -> bool:

@@ -19,6 +19,7 @@ from dask import config
 
 from starling._dask_compat.graphs import TASK_CLASSES, Alias
 from starling._dask_compat.lazy_tasks import BatchTask
+from starling._declines import OLDER_NODE, note_decline
 from starling._graph.graph import PLACEMENT_OPTIONS, STEP_OPTIONS, TaskGraph
 from starling._graph.retry_safety import RetrySafety
 from starling._graph.target import Target
@@ -44,11 +45,15 @@ def fusible_keys(graph: TaskGraph, target: Target) -> set[Any]:
 def _find_fusible(graph: TaskGraph, target: Target) -> tuple[set[Any], dict[Any, Any]]:
     """The tasks of arrays, frames and bags that may run anywhere, and the step options of those whose annotations
     differ from the call's options. Delayed calls, whose keys are strings, are never fused."""
-    # Plugins observe each key.
-    if target.session.keys.are_sent or not is_fusion_active():
+    if target.session.keys.are_sent:
+        note_decline("a plugin observes each key")
+        return set(), {}
+    if not is_fusion_active():
+        note_decline("optimization.fuse.active is false")
         return set(), {}
     has_limits = any(graph.options.get(it) or graph.annotations.get(it) for it in ("retries", "task_timeout"))
     if has_limits and not target.counts_steps():
+        note_decline(OLDER_NODE)
         return set(), {}
     blocks = {key for key, node in graph.nodes.items() if type(key) is tuple and key and isinstance(node, TASK_CLASSES)}
     placed = graph.actors.union(*(graph.annotations.get(name) or () for name in PLACEMENT_OPTIONS))

@@ -139,7 +139,8 @@ class TaskGraph:
         """A copy that the passes leave unchanged, for :meth:`restore`."""
         saved = copy.copy(self)
         for name in _PASS_RESULTS:
-            setattr(saved, name, copy.copy(getattr(self, name)))
+            value = getattr(self, name)
+            setattr(saved, name, value if type(value) is bool else value.copy())
         return saved
 
     def restore(self, saved: TaskGraph) -> None:
@@ -147,6 +148,10 @@ class TaskGraph:
         self.nodes = saved.nodes
         for name in _PASS_RESULTS:
             setattr(self, name, copy.copy(getattr(saved, name)))
+
+    def changed_results(self, saved: TaskGraph) -> list[str]:
+        """The names of the fields that passes have filled in or changed since :meth:`save`."""
+        return [name for name in _PASS_RESULTS if getattr(self, name) != getattr(saved, name)]
 
     def kept_keys(self) -> set[Key]:
         """The tasks whose results are needed by themselves, and so must stay the outputs of tasks."""

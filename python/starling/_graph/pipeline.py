@@ -1,27 +1,33 @@
-"""The pipeline of passes that a graph goes through before it is submitted."""
+"""Runs the passes that `_passes.py` lists, each with its switch, its log line, its validation and its fallback."""
 
 from __future__ import annotations
 
 import dataclasses
-import sys
+import functools
+import logging
+import os
 from collections.abc import Callable, Collection, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple, TypeAlias
+
+import dask
 
 from starling._core.garbage_collection import paused_gc
-from starling._fallbacks import DELIBERATE, Failure
-from starling._graph.bag_partitions import mark_partitions
-from starling._graph.culling import cull_tasks
-from starling._graph.fusion import fuse_tasks
+from starling._dask_compat.lowered import Graph, Lowered
+from starling._fallbacks import DELIBERATE, STRICT_VARIABLE, Failure
 from starling._graph.graph import Key, TaskGraph
-from starling._graph.lookup import bind_inputs, look_up_futures
-from starling._graph.order import order_tasks
 from starling._graph.pickling import Runners, pickle_tasks
-from starling._graph.speculation import find_speculative
-from starling._graph.splitting import split_outputs
 from starling._graph.submitting import submit_steps
 from starling._graph.target import Target
-from starling._graph.templates import find_wide_layers
 from starling.future import Future
+
+SKIP_SETTING: Final = "starling.skip-passes"
+LAZY_LOWERING: Final = "lower_lazily"
+"""The name of the first pass. It takes the place of Dask's expansion of a large graph, so lowering itself calls it."""
+
+LoweringPass: TypeAlias = Callable[[Lowered], Graph]
+"""Returns a graph with other functions, but the same keys and dependencies. It leaves the given one unchanged."""
+
+logger: Final = logging.getLogger("starling.passes")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -29,7 +35,7 @@ class Pass:
     run: Callable[[TaskGraph, Target], None]
     """Updates the graph in place. It may query the cluster, but submits no task."""
     is_optional: bool = False
-    """True if it only gains speed, so that its failure does not fail the computation."""
+    """True if it only gains speed, so that it has a switch, and its failure does not fail the computation."""
     if_skipped: Callable[[TaskGraph], None] | None = None
     """Gives the safe answer, unless the graph's default is that."""
 
@@ -37,52 +43,97 @@ class Pass:
     def name(self) -> str:
         return self.run.__name__
 
-    def __call__(self, graph: TaskGraph, target: Target) -> None:
-        self.run(graph, target)
+
+class PassSettings(NamedTuple):
+    skipped: frozenset[str]
+    """The names of the optional passes that are switched off."""
+    logs: bool
+    validates: bool
 
 
-class FeaturePasses(NamedTuple):
-    """The passes that a feature adds, around the one that splits outputs into parts."""
-
-    before_splitting: tuple[Pass, ...] = ()
-    after_splitting: tuple[Pass, ...] = ()
-
-
-def find_updates_in_place(graph: TaskGraph, target: Target) -> None:
-    if "zarr" in sys.modules:
-        from starling._graph.in_place import updates_remote_array
-
-        graph.keeps_slots = updates_remote_array(graph)
-
-
-def _assume_update_in_place(graph: TaskGraph) -> None:
-    graph.keeps_slots = True
-
-
-def all_passes(graph: TaskGraph, added: FeaturePasses) -> tuple[Pass, ...]:
-    return (
-        Pass(look_up_futures),
-        Pass(cull_tasks),
-        Pass(find_updates_in_place, is_optional=True, if_skipped=_assume_update_in_place),
-        Pass(graph.saver.mark_checkpoints),
-        *added.before_splitting,
-        # Shuffles need it, and all their stages must agree on the parts.
-        Pass(split_outputs),
-        *added.after_splitting,
-        Pass(order_tasks),
-        Pass(bind_inputs),
-        Pass(fuse_tasks, is_optional=True),
-        Pass(find_speculative, is_optional=True),
-        Pass(mark_partitions, is_optional=True),
-        Pass(find_wide_layers, is_optional=True),
+def read_pass_settings(optional_names: Sequence[str]) -> PassSettings:
+    """Raises `ValueError` unless Dask's setting names only these passes."""
+    setting = dask.config.get(SKIP_SETTING, None)
+    return PassSettings(
+        skipped=_parse_skipped(setting, optional_names) if setting else frozenset(),
+        logs=logger.isEnabledFor(logging.DEBUG),
+        validates=os.environ.get(STRICT_VARIABLE) == "1",
     )
 
 
-def run_passes(graph: TaskGraph, target: Target, passes: Sequence[Pass]) -> None:
+def _parse_skipped(setting: object, optional_names: Sequence[str]) -> frozenset[str]:
+    names: list[object]
+    if isinstance(setting, str):
+        # An environment variable has the names in one string.
+        names = [*setting.replace(",", " ").split()]
+    else:
+        names = list(setting) if isinstance(setting, (list, tuple, set, frozenset)) else [setting]
+    for name in names:
+        if name != "all" and name not in optional_names:
+            raise ValueError(
+                f"the setting {SKIP_SETTING} has {name!r}, which is not an optional pass: "
+                f"use all, or some of {', '.join(optional_names)}"
+            )
+    return frozenset(name for name in optional_names if name in names or "all" in names)
+
+
+def run_lowering(lower: Callable[[bool], Lowered], passes: Sequence[LoweringPass], settings: PassSettings) -> Lowered:
+    """Calls `lower` with whether it may be lazy, and applies the passes to its result."""
+    if LAZY_LOWERING in settings.skipped:
+        _log_skipped(LAZY_LOWERING)
+        lowered = lower(False)
+    elif settings.logs:
+        from starling._graph.pass_log import describe_lazy_tasks, run_logged
+
+        lowered = run_logged(logger, LAZY_LOWERING, functools.partial(lower, True), describe_lazy_tasks)
+    else:
+        lowered = lower(True)
+    for lowering_pass in passes:
+        if lowering_pass.__name__ in settings.skipped:
+            _log_skipped(lowering_pass.__name__)
+        else:
+            lowered = _run_lowering_pass(lowering_pass, lowered, settings)
+    return lowered
+
+
+def _run_lowering_pass(lowering_pass: LoweringPass, lowered: Lowered, settings: PassSettings) -> Lowered:
+    name = lowering_pass.__name__
+    try:
+        if settings.logs:
+            from starling._graph.pass_log import describe_nodes, run_logged
+
+            describe = functools.partial(describe_nodes, lowered.graph)
+            nodes = run_logged(logger, name, functools.partial(lowering_pass, lowered), describe)
+        else:
+            nodes = lowering_pass(lowered)
+    except DELIBERATE:
+        raise
+    except Exception as error:
+        Failure.of(f"the pass {name}", error).report()
+        return lowered
+    if nodes is lowered.graph:
+        return lowered
+    if settings.validates:
+        from starling._graph.validation import validate_lowering
+
+        validate_lowering(name, lowered.graph, nodes)
+    return lowered._replace(graph=nodes)
+
+
+def submit_graph(
+    graph: TaskGraph, target: Target, runners: Runners, passes: Sequence[Pass], settings: PassSettings
+) -> dict[Key, Future]:
+    """Submits what the wanted keys need, and returns their futures."""
+    with paused_gc():
+        run_passes(graph, target, passes, settings)
+    return submit_steps(graph, target, pickle_tasks(graph, runners))
+
+
+def run_passes(graph: TaskGraph, target: Target, passes: Sequence[Pass], settings: PassSettings) -> None:
     """An optional pass that fails may have done half of its work, so all start again without it."""
     given = graph.save()
     failures: dict[Pass, Failure] = {}
-    while failed := _run_until_failure(graph, target, passes, skipped=failures):
+    while failed := _run_until_failure(graph, target, passes, settings, failed_passes=failures):
         failures[failed.graph_pass] = failed.failure
         graph.restore(given)
     # A fault of the graph itself, such as a cycle, has been raised by a required pass, and needs no warning.
@@ -96,24 +147,41 @@ class _FailedPass(NamedTuple):
 
 
 def _run_until_failure(
-    graph: TaskGraph, target: Target, passes: Sequence[Pass], skipped: Collection[Pass]
+    graph: TaskGraph, target: Target, passes: Sequence[Pass], settings: PassSettings, failed_passes: Collection[Pass]
 ) -> _FailedPass | None:
+    validator = None
+    if settings.validates:
+        from starling._graph.validation import Validator
+
+        validator = Validator(graph)
     for graph_pass in passes:
-        if skipped and graph_pass in skipped:
+        is_switched_off = bool(settings.skipped) and graph_pass.name in settings.skipped
+        if is_switched_off:
+            _log_skipped(graph_pass.name)
+        if is_switched_off or (failed_passes and graph_pass in failed_passes):
             if graph_pass.if_skipped is not None:
                 graph_pass.if_skipped(graph)
             continue
         try:
-            graph_pass.run(graph, target)
+            if settings.logs:
+                _run_logged(graph_pass, graph, target)
+            else:
+                graph_pass.run(graph, target)
         except Exception as error:
             if not graph_pass.is_optional or isinstance(error, DELIBERATE):
                 raise
             return _FailedPass(graph_pass, Failure.of(f"the pass {graph_pass.name}", error))
+        if validator is not None:
+            validator.check_after(graph_pass.name)
     return None
 
 
-def submit_graph(graph: TaskGraph, target: Target, runners: Runners, added: FeaturePasses) -> dict[Key, Future]:
-    """Submits what the wanted keys need, and returns their futures."""
-    with paused_gc():
-        run_passes(graph, target, all_passes(graph, added))
-    return submit_steps(graph, target, pickle_tasks(graph, runners))
+def _run_logged(graph_pass: Pass, graph: TaskGraph, target: Target) -> None:
+    from starling._graph.pass_log import describe_graph, run_logged
+
+    before = graph.save()
+    run_logged(logger, graph_pass.name, lambda: graph_pass.run(graph, target), lambda _: describe_graph(before, graph))
+
+
+def _log_skipped(name: str) -> None:
+    logger.debug("%s: switched off by %s", name, SKIP_SETTING)

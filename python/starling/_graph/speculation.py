@@ -10,6 +10,7 @@ from __future__ import annotations
 from starling._dask_compat.graphs import TASK_CLASSES, DataNode
 from starling._dask_compat.known_functions import Access
 from starling._dask_compat.task_access import AccessFinder, SourceFinder
+from starling._declines import note_decline
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.target import Target
 
@@ -36,6 +37,8 @@ def find_speculative(graph: TaskGraph, target: Target) -> None:
         if choice is not None:
             if choice and not judge.writes(key):
                 graph.speculative.add(graph.task_key(key))
+            elif choice:
+                note_decline("the task writes", key)
         elif judge.is_safe_read(key):
             graph.speculative.add(graph.task_key(key))
         else:

@@ -9,8 +9,8 @@ from typing import Any, Final
 
 from dask.core import flatten
 
+from starling import _passes
 from starling._core.session import Session
-from starling._dask_compat import graphs
 from starling._protocol import serialization
 from starling._resume.fingerprints import identity
 from starling._resume.fingerprints.describing import NOT_A_TASK, Describer
@@ -32,7 +32,8 @@ def fingerprint_collections(
 ) -> bytes | None:
     """A hash of what computes these collections, without the draws of their impure tasks, and with or without the
     stamps of their input files. `None` if they cannot be resumed. Nothing is submitted, except by Dask's optimizer."""
-    lowered, _ = graphs.lower_collections(list(collections), optimize_graph=False, finalize=False)
+    settings = _passes.read_settings()
+    lowered, _ = _passes.lower_collections(list(collections), optimize_graph=False, finalize=False, settings=settings)
     traits = Traits()
     fingerprint = _fingerprint_graph(Describer(job, session, lowered.graph, {}), list(flatten(lowered.keys)), traits)
     if with_stamps:
@@ -128,7 +129,7 @@ def _find_key(job: JournalRun, session: Session, roots: list[Any]) -> tuple[byte
                 hashed = digest(hasher.encode([type(expression), *operands], traits))
             else:
                 source = expression.lower_completely()
-                lowered = graphs.lower(source, source.__dask_keys__())
+                lowered = _passes.lower(source, source.__dask_keys__(), _passes.read_settings())
                 describer = Describer(job, session, lowered.graph, {})
                 hashed = _fingerprint_graph(describer, list(flatten(lowered.keys)), traits)
                 hasher.has_user_code |= describer.hasher.has_user_code

@@ -12,6 +12,7 @@ from typing import Final
 
 from starling._dask_compat.graphs import Alias, List, Task, TaskRef, dependents_of
 from starling._dask_compat.lazy_tasks import LazyTask
+from starling._declines import OBSERVED_BY_JOURNAL, note_decline
 from starling._graph.fusion import fusible_keys
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.target import Target
@@ -23,7 +24,10 @@ _DEPTH_MAX: Final = 32
 
 def join_halos(graph: TaskGraph, target: Target) -> None:
     """Replaces `graph.nodes`."""
-    if not graph.block_bytes or not target.is_local or graph.saver.observes_tasks:
+    if not graph.block_bytes:
+        return
+    if not target.is_local or graph.saver.observes_tasks:
+        note_decline(OBSERVED_BY_JOURNAL if target.is_local else "the cluster is not a local one")
         return
     groups = _find_halos(graph)
     if not groups:
@@ -37,6 +41,7 @@ def join_halos(graph: TaskGraph, target: Target) -> None:
     for group in groups:
         halos = [key for key in group if key in movable and _can_take_tuple(dependents[key], fusible, all_halos)]
         if len(halos) < _HALOS_MIN:
+            note_decline("the halos of a block or their readers must stay separate tasks", group[0])
             continue
         layer, *index = halos[0]
         joined = (f"halos-{layer}", *index)

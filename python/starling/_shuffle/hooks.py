@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from starling._core import open_clients
 from starling._core.context_values import setting
-from starling._dask_compat import dask_array, import_hooks, lowering_passes, patching, releases
+from starling._dask_compat import dask_array, import_hooks, patching, releases
 from starling._shuffle import p2p
 
 if TYPE_CHECKING:
@@ -47,7 +47,6 @@ def install() -> None:
 def _attach_to_frames(_: object) -> None:
     if releases.why_unsupported():
         return
-    lowering_passes.attach("_shuffle.frames.hashing:hash_directly")
     for key, wrapper in _FRAME_PATCHES.items():
         patching.attach_while(lambda: open_clients.are_open, key, f"_shuffle.frames.{wrapper}")
 

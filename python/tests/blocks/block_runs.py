@@ -15,8 +15,8 @@ import dask
 import numpy as np
 from dask.core import flatten
 
-import starling.dask
-from starling import Client, _os
+import starling
+from starling import Client, _os, _passes
 from starling._blocks import checks, interpreter
 from starling._blocks.dispatch import Dispatcher
 from starling._blocks.engine.passes import force
@@ -28,8 +28,8 @@ from starling._dask_compat.block_functions import helper_of
 from starling._dask_compat.known_functions import UFUNC, Access, Check, all_records, find_function
 from starling._dask_compat.lazy_tasks import LazyTask
 from starling._dask_compat.releases import version_of
-from starling._graph import culling, order, splitting
 from starling._graph.graph import TaskGraph
+from starling._graph.pipeline import run_passes
 
 ANY_SIZE = {"starling.native-min-size": 0}
 REAL_DTYPES = ["?", "i1", "i2", "i4", "i8", "u1", "u2", "u4", "u8", "f4", "f8"]
@@ -43,6 +43,8 @@ _TARGET = types.SimpleNamespace(
     local_worker_memory=lambda: 2**32,
     best_order=lambda ends, inputs: (),
 )
+_PASS_NAMES = [each.name for each in _passes.GRAPH_PASSES]
+_REWRITING_PASSES = _passes.GRAPH_PASSES[_PASS_NAMES.index("cull_tasks") : _PASS_NAMES.index("bind_inputs")]
 
 
 def load_kernels():
@@ -99,14 +101,12 @@ def observe(work):
 
 def rewrite(expression, keys, has_separate_outcomes=False):
     """The graph after the passes that precede its submission."""
-    lowered = graphs.lower(expression, keys)
+    settings = _passes.read_settings()
+    lowered = _passes.lower(expression, keys, settings)
     graph = TaskGraph(lowered.graph, dict.fromkeys(flatten([lowered.keys])), block_bytes=lowered.block_bytes)
     graph.arrays = find_arrays(expression)
     graph.has_separate_outcomes = has_separate_outcomes
-    added = starling.dask._PASSES
-    for run in culling.cull_tasks, *added.before_splitting, splitting.split_outputs, *added.after_splitting:
-        run(graph, _TARGET)
-    order.order_tasks(graph, _TARGET)
+    run_passes(graph, _TARGET, _REWRITING_PASSES, settings)
     graph.nodes = {key: node.expand() if isinstance(node, LazyTask) else node for key, node in graph.nodes.items()}
     return graph, lowered.keys
 

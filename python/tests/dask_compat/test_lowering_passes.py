@@ -8,7 +8,7 @@ import pandas as pd
 import pytest
 from dask._task_spec import Task, TaskRef
 
-from starling._dask_compat import graphs
+from starling import _passes
 from starling._dask_compat.flat_tasks import flatten_task
 from starling._dask_compat.fused_tasks import replace_steps, with_call
 
@@ -38,7 +38,8 @@ def test_steps_are_replaced_layer_by_layer():
 )
 def test_the_keys_of_a_shuffle_are_hashed_directly(client, tmp_path, wrap):
     write = dd.from_pandas(ROWS, 40).shuffle("k").to_parquet(tmp_path, partition_on="k", compute=False)
-    lowered, _ = graphs.lower_collections([wrap(write)], optimize_graph=True, finalize=True)
+    settings = _passes.read_settings()
+    lowered, _ = _passes.lower_collections([wrap(write)], optimize_graph=True, finalize=True, settings=settings)
     literals = (it for node in lowered.graph.values() for it in getattr(flatten_task(node), "literals", ()))
     names = {getattr(getattr(it, "func", it), "__name__", None) for it in literals if callable(it)}
     assert "assign_targets" in names

@@ -17,14 +17,13 @@ import pytest
 from dask._task_spec import Task, TaskRef
 from waiting import until
 
-import starling.dask
-from starling import Client, OptimizationWarning, ResumeError, _fallbacks
+import starling
+from starling import Client, OptimizationWarning, ResumeError, _fallbacks, _passes
 from starling._dask_compat import import_hooks, sources
 from starling._graph import pipeline
-from starling._graph.graph import TaskGraph
 
 VALUES = np.random.default_rng(0).random((600, 400))
-PASSES = pipeline.all_passes(TaskGraph({}, []), starling.dask._PASSES)
+PASSES = _passes.GRAPH_PASSES
 OPTIONAL = [
     "find_updates_in_place",
     "inline_reads",
@@ -56,7 +55,6 @@ def warned(monkeypatch):
 
 def break_passes(monkeypatch, names, failure=fail):
     """Each does all its work, and then leaves the graph unusable."""
-    all_passes = pipeline.all_passes
 
     def broken(graph_pass):
         def run(graph, target):
@@ -69,7 +67,7 @@ def break_passes(monkeypatch, names, failure=fail):
         run.__name__ = graph_pass.name
         return dataclasses.replace(graph_pass, run=run) if graph_pass.name in names else graph_pass
 
-    monkeypatch.setattr(pipeline, "all_passes", lambda *args: tuple(map(broken, all_passes(*args))))
+    monkeypatch.setattr(_passes, "GRAPH_PASSES", tuple(map(broken, PASSES)))
 
 
 def check_array(client, log):

@@ -26,14 +26,14 @@ from starling._graph.graph import TaskGraph
 from starling._graph.lookup import bind_inputs, look_up_futures
 from starling._graph.order import order_tasks
 from starling._graph.pickling import pickle_tasks
-from starling._graph.pipeline import all_passes, submit_graph
+from starling._graph.pipeline import run_passes, submit_graph
 from starling._graph.speculation import find_speculative
 from starling._graph.splitting import split_outputs
 from starling._graph.steps import Output, ReturnResults, ScatterData, StartActor, Step, SubmitCall
 from starling._graph.submitting import submit_steps
 from starling._graph.target import Target
+from starling._passes import GRAPH_PASSES, read_settings
 from starling._protocol.wire import Connection
-from starling._shuffle.passes import SHUFFLE_PASSES
 from starling.dask import _RUNNERS
 from starling.errors import RAISED
 
@@ -99,8 +99,7 @@ def register_task(target: Target, key: Any) -> Any:
 
 
 def steps_of(graph: TaskGraph, target: Target) -> list[Any]:
-    for run_pass in all_passes(graph, SHUFFLE_PASSES):
-        run_pass(graph, target)
+    run_passes(graph, target, GRAPH_PASSES, read_settings())
     return list(pickle_tasks(graph, _RUNNERS))
 
 
@@ -292,7 +291,7 @@ def live_keys(session: Session) -> set[Any]:
 def test_only_the_futures_hold_tasks(target: Target) -> None:
     nodes = DataNode("large", bytes(20_000)), task("a", "future", "large"), task("b", "a")
     pending = register_task(target, "future")
-    futures = submit_graph(graph_of(*nodes, wanted=["b"]), target, _RUNNERS, SHUFFLE_PASSES)
+    futures = submit_graph(graph_of(*nodes, wanted=["b"]), target, _RUNNERS, GRAPH_PASSES, read_settings())
     del pending
     assert live_keys(target.session) == {"b", "data-large"}
     result = weakref.ref(futures.pop("b")._task)
@@ -303,7 +302,7 @@ def test_only_the_futures_hold_tasks(target: Target) -> None:
 def test_an_error_releases_the_tasks_that_were_submitted(target: Target) -> None:
     unpicklable = DaskTask("b", max, TaskRef("a"), (item for item in ()))
     with pytest.raises(TypeError) as raised:
-        submit_graph(graph_of(task("a"), unpicklable, wanted=["b"]), target, _RUNNERS, SHUFFLE_PASSES)
+        submit_graph(graph_of(task("a"), unpicklable, wanted=["b"]), target, _RUNNERS, GRAPH_PASSES, read_settings())
     assert (target.session.has_submitted, live_keys(target.session)) == (True, set())
     assert raised.tb is not None
 

@@ -201,8 +201,8 @@ def test_a_read_that_stalls_does_not_hold_an_array(client: Client, act: Any, tmp
 @pytest.fixture
 def count_speculative(client: Client, monkeypatch: pytest.MonkeyPatch) -> Any:
     """Computes a collection as tasks, and returns how many of these may get a copy."""
-    find, graphs = pipeline.find_speculative, []
-    monkeypatch.setattr(pipeline, "find_speculative", lambda graph, it: (graphs.append(graph), find(graph, it)))
+    pickle_tasks, graphs = pipeline.pickle_tasks, []
+    monkeypatch.setattr(pipeline, "pickle_tasks", lambda graph, it: graphs.append(graph) or pickle_tasks(graph, it))
 
     def count(collection: Any) -> int:
         graphs.clear()

@@ -22,6 +22,7 @@ from starling._dask_compat.flat_tasks import Kind, flatten_task
 from starling._dask_compat.fused_tasks import last_step, without_last_step
 from starling._dask_compat.graphs import TASK_CLASSES, Alias, GraphNode, Task, TaskRef, dependents_of
 from starling._dask_compat.lazy_tasks import LazyTask
+from starling._declines import note_decline
 from starling._graph.culling import needed_nodes
 from starling._graph.fusion import fusible_keys
 from starling._graph.graph import Key, TaskGraph
@@ -64,6 +65,7 @@ def read_sources_whole(graph: TaskGraph, target: Target) -> None:
         return
     memory_bytes = target.local_worker_memory()
     if not memory_bytes:
+        note_decline("the cluster may have workers in other processes")
         return
     fusible = fusible_keys(graph, target)
     rewriter = _Rewriter(graph, fusible, memory_bytes // _MEMORY_DIVISOR)
@@ -100,17 +102,24 @@ class _Rewriter:
 
     def rewrite(self, rechunk: DenseRechunk, exchanges: Sequence[_Exchange]) -> None:
         if sum(len(exchange.writes) * len(exchange.bundles) for exchange in exchanges) > _PIECES_MAX:
+            note_decline("a rechunk has too many pieces")
             return
         boxes = self._find_boxes(exchanges)
-        if boxes is None or not all(_is_cheap_to_map(own, rechunk.item_bytes) for own in boxes.values()):
+        if boxes is None:
+            note_decline("the writes of a rechunk must stay separate tasks, or have unneeded pieces")
+            return
+        if not all(_is_cheap_to_map(own, rechunk.item_bytes) for own in boxes.values()):
+            note_decline("each read of a rechunk would map nearly all pages of a source")
             return
         nbytes = {write: rechunk.item_bytes * math.prod(_shape_of(own)) for write, own in boxes.items()}
         sources = {write: without_last_step(self._task(write)) for write in boxes}
         views = self._choose_views(sources, sum(nbytes.values()))
         if sum(nbytes.values()) < _SOURCE_BYTES_MIN * len({view.base for view in views.values()}):
+            note_decline("the sources of a rechunk are too small to be mapped")
             return
         reads = self._find_reads(exchanges)
         if not all(self._can_read_whole(read, bundles.values(), views, nbytes) for read, bundles in reads.items()):
+            note_decline("a read of a rechunk has too many sources for its worker, or must stay as it is")
             return
         self.nodes.update(sources)
         self._graph.whole_outputs.update(view.base for view in views.values())
