@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import importlib.metadata
 import importlib.util
 import json
@@ -38,7 +39,7 @@ def print_json() -> None:
 
 
 def examine() -> Iterator[Finding]:
-    """Imports Dask and xarray if they are installed, and patches nothing."""
+    """Imports the patched libraries that are installed, and patches nothing."""
     versions = ", ".join(map(_describe_package, _PACKAGES))
     yield Finding("ok", "python", f"{sys.executable} is Python {platform.python_version()} with {versions}")
     if _is_installed("dask") and (problem := _import_problem("dask") or releases.why_unsupported()):
@@ -46,16 +47,34 @@ def examine() -> Iterator[Finding]:
         return
     broken = {name: _import_problem(name) for name in (*_EXTRAS, "xarray") if _is_usable(name)}
     yield from (Finding("WRONG", "python", problem) for problem in broken.values() if problem)
-    for key, patch in PATCHES.items():
-        package = patching.public_package(patch) or patch.package
-        if _is_usable(package) and not broken.get(package) and (not patch.guards or patching.is_needed(key)):
-            yield _examine_patch(key, patch)
+    yield from _examine_patches({name for name, problem in broken.items() if problem})
     if _is_usable("dask.dataframe") and not broken["dask.dataframe"]:
         yield _examine_engine()
 
 
+def _examine_patches(broken: set[str]) -> Iterator[Finding]:
+    """`broken` has the modules whose failure has been reported."""
+    for key, patch in PATCHES.items():
+        module = patch.trigger
+        if not _is_installed(patch.package) or not _is_usable(module) or not broken.isdisjoint((module, patch.package)):
+            continue
+        error = _import_error(module)
+        missing = error.name if isinstance(error, ModuleNotFoundError) else None
+        if error is None or missing == module:
+            if not patch.guards or patching.is_needed(key):
+                yield _examine_patch(key, patch)
+        elif missing is None or module == patch.package:
+            # Otherwise it is an optional part of its library, such as fsspec's HTTP without aiohttp.
+            broken.add(module)
+            yield Finding("note", "patch", f"the patches of {module} are not checked: {_import_problem(module)}")
+
+
 def _is_installed(package: str) -> bool:
-    return importlib.util.find_spec(package) is not None
+    try:
+        return importlib.util.find_spec(package) is not None
+    except ModuleNotFoundError:
+        # Its namespace is missing too.
+        return False
 
 
 def _is_usable(module: str) -> bool:
@@ -64,13 +83,20 @@ def _is_usable(module: str) -> bool:
     return all(map(_is_installed, needed))
 
 
-def _import_problem(module: str) -> str | None:
+@functools.cache
+def _import_error(module: str) -> Exception | None:
     try:
         importlib.import_module(module)
     except Exception as error:
-        cause = f"{type(error).__name__}: {error}".splitlines()[0]
-        return f"{module} cannot be imported ({cause}): install it and its dependencies again"
+        return error
     return None
+
+
+def _import_problem(module: str) -> str | None:
+    if (error := _import_error(module)) is None:
+        return None
+    cause = f"{type(error).__name__}: {error}".splitlines()[0]
+    return f"{module} cannot be imported ({cause}): install it and its dependencies again"
 
 
 def _describe_package(package: str) -> str:
@@ -81,10 +107,13 @@ def _describe_package(package: str) -> str:
 
 
 def _examine_patch(key: str, patch: Patch) -> Finding:
-    if patching.find_problem(key):
-        return Finding("WRONG" if patch.is_essential else "note", "patch", patching.describe_problem(key))
+    if problem := patching.find_problem(key):
+        return Finding("WRONG" if patch.is_essential else "note", "patch", patching.describe_problem(key, problem))
     if patching.is_needed(key):
-        return Finding("ok", "patch", f"{patch.name}: {patch.reason}")
+        if patching.has_expected_target(key):
+            return Finding("ok", "patch", f"{patch.name}: {patch.reason}")
+        release = releases.name_release(patch.package)
+        return Finding("ok", "patch", f"{patch.name}: not applied to {release}; {patch.reason} in later releases")
     bounds = (("from", patch.since), ("before", patch.before))
     needed = " and ".join(f"{word} {releases.format_version(version)}" for word, version in bounds if version)
     return Finding("ok", "patch", f"{patch.name}: not needed; {patch.reason} in releases {needed}")

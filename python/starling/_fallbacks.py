@@ -26,6 +26,8 @@ _CAUSE_CHARACTERS_MAX: Final = 500
 
 send_to_clients: Callable[[str, str], bool] | None = None
 """Set by a worker. Takes the subject and the text of a warning, and returns false if this thread has no worker."""
+warned_subjects: Final[set[str]] = set()
+"""The subjects of the warnings that any process may give, and that the user has seen. Each is shown once."""
 _logger: Final = logging.getLogger("starling.optimizations")
 _lock: Final = threading.Lock()
 _reported: Final[set[str]] = set()

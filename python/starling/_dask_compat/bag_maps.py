@@ -6,25 +6,11 @@ import functools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from starling._dask_compat import import_hooks
+from starling._dask_compat import patching
 
 
 def install() -> None:
-    import_hooks.optimize_after_import("dask.bag.core", _replace_map)
-
-
-def _replace_map(module: Any) -> None:
-    original: Any = getattr(module, "map_chunk", None)
-    code = getattr(original, "__code__", None)
-    if code is None or code.co_varnames[: code.co_argcount] != ("f", "iters", "iter_kwarg_keys", "kwargs"):
-        return
-
-    # It has the original's name, since a task may pickle it for another.
-    @functools.wraps(original)
-    def map_chunk(*args: Any, **kwargs: Any) -> Iterator[Any]:
-        return map_items(original, *args, **kwargs)
-
-    module.map_chunk = map_chunk
+    patching.attach("bag_map", map_items)
 
 
 def map_items(

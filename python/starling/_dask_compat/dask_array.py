@@ -2,28 +2,21 @@
 
 from __future__ import annotations
 
-import functools
+import sys
 from collections.abc import Callable
 from typing import Any
 
-from starling._dask_compat import import_hooks
+from starling._dask_compat import patching
 
 
 def replace_p2p_while(is_active: Callable[[], object]) -> None:
-    """Applies the patch, now or when the package is imported. A release without its targets stays as it is."""
+    """Applies the patch, now or when the package is imported."""
+    patching.attach_all({"dask_array_rechunk": _lower_by_tasks}, is_active)
 
-    def patch(module: Any) -> None:
-        if not all(hasattr(module, name) for name in ("Rechunk", "P2PRechunk", "TasksRechunk")):
-            return
-        lower = module.Rechunk._lower
 
-        @functools.wraps(lower)
-        def lower_by_tasks(self: Any) -> Any:
-            lowered = lower(self)
-            if is_active() and isinstance(lowered, module.P2PRechunk):
-                return module.TasksRechunk(lowered.array, lowered.chunks, lowered.threshold, lowered.block_size_limit)
-            return lowered
-
-        module.Rechunk._lower = lower_by_tasks
-
-    import_hooks.after_import("dask_array._rechunk", patch)
+def _lower_by_tasks(lower: Callable[[Any], Any], rechunk: Any) -> Any:
+    module = sys.modules["dask_array._rechunk"]
+    lowered = lower(rechunk)
+    if isinstance(lowered, module.P2PRechunk):
+        return module.TasksRechunk(lowered.array, lowered.chunks, lowered.threshold, lowered.block_size_limit)
+    return lowered

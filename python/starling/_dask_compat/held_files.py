@@ -15,12 +15,11 @@ import mmap
 import os
 import threading
 import time
-import types
 import weakref
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from typing import Any, BinaryIO, Final
 
-from starling._dask_compat import import_hooks
+from starling._dask_compat import patching
 from starling._dask_compat.file_identity import FileIdentity, replaced_error
 from starling._dask_compat.private_members import read_only_file_of
 from starling._protocol import task_keys
@@ -82,7 +81,14 @@ def install(is_worker: bool) -> None:
     """A worker may become a client too."""
     global _is_worker
     _is_worker |= is_worker
-    import_hooks.after_import("xarray.backends.file_manager", _wrap_manager)
+    _wrap_manager()
+
+
+@functools.cache
+def _wrap_manager() -> None:
+    patching.replace_together(
+        {"held_file_pickle": _adding_identity, "held_file_unpickle": _taking_identity, "held_file_open": _holding_file}
+    )
 
 
 def hold(manager: Any) -> HeldFile | None:
@@ -149,15 +155,7 @@ def _note_opened(manager: Any) -> FileIdentity | None:
     return identity
 
 
-@functools.cache
-def _wrap_manager(module: types.ModuleType) -> None:
-    cls: Any = getattr(module, "CachingFileManager", None)
-    if not hasattr(cls, "_acquire_with_cache_info") or not hasattr(cls, "__setstate__"):
-        return
-    get_state = cls.__getstate__
-    set_state = cls.__setstate__
-    acquire = cls._acquire_with_cache_info
-
+def _adding_identity(get_state: Callable[[Any], tuple[object, ...]]) -> Callable[[Any], object]:
     @functools.wraps(get_state)
     def get_state_with_identity(manager: Any) -> object:
         state = get_state(manager)
@@ -166,6 +164,10 @@ def _wrap_manager(module: types.ModuleType) -> None:
             return state
         return _with_id(state, (_ID_TAG, manager._manager_id, tuple(identity)))
 
+    return get_state_with_identity
+
+
+def _taking_identity(set_state: Callable[[Any, Any], None]) -> Callable[[Any, Any], None]:
     @functools.wraps(set_state)
     def set_received_state(manager: Any, state: Any) -> None:
         identity = None
@@ -181,6 +183,10 @@ def _wrap_manager(module: types.ModuleType) -> None:
         if _is_worker:
             setattr(manager, _RECEIVED, identity)
 
+    return set_received_state
+
+
+def _holding_file(acquire: Callable[[Any, bool], tuple[object, bool]]) -> Callable[[Any, bool], object]:
     @functools.wraps(acquire)
     def acquire_held(manager: Any, needs_lock: bool = True) -> object:
         if not hasattr(manager, _RECEIVED):
@@ -202,9 +208,7 @@ def _wrap_manager(module: types.ModuleType) -> None:
             manager._cache[manager._key] = _open_without_path(manager, held)
         return acquire(manager, needs_lock)
 
-    cls.__getstate__ = get_state_with_identity
-    cls.__setstate__ = set_received_state
-    cls._acquire_with_cache_info = acquire_held
+    return acquire_held
 
 
 def _id_in(state: object) -> object:

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import dataclasses
 import importlib
 import sys
 import types
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, cast
-
-from starling import _fallbacks
 
 if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
@@ -28,22 +25,6 @@ def after_import(name: str, hook: Hook) -> None:
     if sys.modules.get(name) is not None:
         # This waits if another thread is still importing the module.
         hook(importlib.import_module(name))
-
-
-def optimize_after_import(name: str, hook: Hook) -> None:
-    """Like :func:`after_import`, for a hook that only gains speed. If it fails, the import still succeeds."""
-    after_import(name, _OptionalHook(hook))
-
-
-@dataclasses.dataclass(frozen=True)
-class _OptionalHook:
-    """Those of one hook are equal, so that it is added only once."""
-
-    hook: Hook
-
-    def __call__(self, module: types.ModuleType) -> None:
-        with _fallbacks.optional(f"a patch of {module.__name__}"):
-            self.hook(module)
 
 
 class _Finder:

@@ -1,9 +1,10 @@
-"""The releases of Dask that Starling supports."""
+"""The releases of Dask and of other libraries that Starling supports."""
 
 from __future__ import annotations
 
 import importlib
 import re
+import sys
 from typing import Final
 
 Version = tuple[int, ...]
@@ -11,6 +12,32 @@ Version = tuple[int, ...]
 DASK_OLDEST: Final = (2025, 1)
 NEWEST_TESTED: Final = {"dask": (2026, 11), "xarray": (2026, 12)}
 """Later releases work as long as they have what Starling needs."""
+OLDEST_KNOWN: Final[dict[str, Version]] = {
+    "aiohttp": (3, 9),
+    "coiled": (1,),
+    "dask": DASK_OLDEST,
+    "dask_array": (0, 7),
+    "dask_gateway": (2024,),
+    "dask_mpi": (2022, 4),
+    "distributed": DASK_OLDEST,
+    "duckdb": (1,),
+    "fsspec": (2024, 2),
+    "h5py": (3, 10),
+    "icechunk": (1, 1),
+    "netCDF4": (1, 6, 5),
+    "numbagg": (0, 8),
+    "numpy": (1, 26),
+    "obstore": (0, 8),
+    "odc.loader": (0, 6),
+    "polars": (1,),
+    "pyarrow": (15,),
+    "rasterio": (1, 4),
+    "s3fs": (2024, 2),
+    "tables": (3, 9),
+    "xarray": (2024, 7),
+    "zarr": (2, 18),
+}
+"""For each patched library, the first release of which a changed target is reported."""
 
 _TASK_CLASSES: Final = {
     "dask._task_spec": ("Alias", "DataNode", "GraphNode", "List", "Task", "TaskRef", "convert_legacy_graph")
@@ -22,7 +49,10 @@ _EXPRESSIONS: Final = {
 
 
 def version_of(package: str) -> Version:
-    """Imports the package. A build that does not know its version counts as newer than all releases."""
+    """Imports the package. A build that does not know its version counts as newer than all releases. The standard
+    library has the version of Python."""
+    if package in sys.stdlib_module_names:
+        return tuple(sys.version_info[:3])
     found = re.match(r"(?!0\.0)\d+(\.\d+)+", getattr(importlib.import_module(package), "__version__", ""))
     return tuple(map(int, found[0].split("."))) if found else (9999,)
 
@@ -33,6 +63,8 @@ def format_version(version: Version) -> str:
 
 def name_release(package: str) -> str:
     """The name and the version of an installed package, such as `Dask 2025.1.0`."""
+    if package in sys.stdlib_module_names:
+        return f"Python {format_version(version_of(package))}"
     version = getattr(importlib.import_module(package), "__version__", "without a version")
     return f"{'Dask' if package == 'dask' else package} {version}"
 

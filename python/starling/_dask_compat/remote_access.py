@@ -10,7 +10,6 @@ import math
 import pickle
 import re
 import sys
-import types
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
@@ -64,13 +63,6 @@ class RemoteFunction(NamedTuple):
         except Exception as error:
             _fallbacks.Failure.of(f"the classification of calls of {self.path}", error).report()
         return None
-
-    def find(self, module: types.ModuleType) -> types.FunctionType | None:
-        member: object = module
-        for name in self.path.split("."):
-            member = getattr(member, name, None)
-        member = getattr(member, "__func__", member)
-        return member if isinstance(member, types.FunctionType) and member.__closure__ is None else None
 
 
 def is_remote(source: Any) -> bool:

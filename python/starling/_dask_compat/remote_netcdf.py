@@ -12,12 +12,11 @@ import contextlib
 import functools
 import sys
 import threading
-import types
 from collections.abc import Callable, Hashable
 from typing import Any, Final
 
 from starling import _fallbacks
-from starling._dask_compat import import_hooks
+from starling._dask_compat import patching
 from starling._dask_compat.private_members import read_only_file_of
 from starling._dask_compat.sources import Repeat, class_name, repeat_for
 
@@ -45,8 +44,15 @@ class _Unopened:
         pass
 
 
+@functools.cache
 def install() -> None:
-    import_hooks.optimize_after_import("xarray.backends.file_manager", _wrap_manager)
+    patching.replace_together(
+        {
+            "lazy_netcdf_open": _opening_first,
+            "lazy_netcdf_context": _opening_first,
+            "lazy_netcdf_unpickle": _without_opening,
+        }
+    )
 
 
 def file_of(manager: object) -> Any:
@@ -155,13 +161,7 @@ def _http_version_of(file: Any) -> Hashable:
     return (tag, repr(options)) if tag else None
 
 
-@functools.cache
-def _wrap_manager(module: types.ModuleType) -> None:
-    cls: Any = getattr(module, "PickleableFileManager", None)
-    if not hasattr(cls, "_get_unclosed_file") or not hasattr(cls, "__setstate__"):
-        return
-    set_state = cls.__setstate__
-
+def _without_opening(set_state: Callable[[Any, Any], None]) -> Callable[[Any, Any], None]:
     @functools.wraps(set_state)
     def set_state_without_opening(manager: Any, state: Any) -> None:
         if _is_remote_hdf5(state):
@@ -170,9 +170,7 @@ def _wrap_manager(module: types.ModuleType) -> None:
         else:
             set_state(manager, state)
 
-    cls.__setstate__ = set_state_without_opening
-    cls.acquire = _opening_first(cls.acquire)
-    cls.acquire_context = _opening_first(cls.acquire_context)
+    return set_state_without_opening
 
 
 def _is_remote_hdf5(state: Any) -> bool:

@@ -11,7 +11,9 @@ import types
 from collections.abc import Callable
 from typing import Any, TypeAlias
 
+from starling._dask_compat import patching
 from starling._dask_compat.known_functions import Waiting, record_by_name
+from starling._dask_compat.patches.stores import STORE_CALLS
 
 _Function: TypeAlias = Callable[..., Any]
 _Bind: TypeAlias = Callable[[_Function], _Function]
@@ -20,7 +22,7 @@ _Bind: TypeAlias = Callable[[_Function], _Function]
 def route(function: _Function, bind: _Bind, bind_step: _Bind) -> _Function:
     """An equivalent function, in which all that may run the user's code is wrapped: by `bind` if that is the whole
     function, and by `bind_step` if it is one of several calls, of which another may wait."""
-    if not _may_wait(function):
+    if not _may_wait(function) or _lacks_patch():
         return bind(function)
     if _is_task(function):
         task: _Function = _route_node(function, bind_step)
@@ -30,6 +32,11 @@ def route(function: _Function, bind: _Bind, bind_step: _Bind) -> _Function:
     if _waiting_of(function) is Waiting.AS_FIRST_ARGUMENT:
         return lambda inner, *args: (function if _may_wait(inner) else bind(function))(inner, *args)
     return function
+
+
+def _lacks_patch() -> bool:
+    """Only its patch moves a call of a reader or writer to the main thread, if that may run the user's code."""
+    return bool(patching.skipped) and any(key in patching.skipped for key in STORE_CALLS)
 
 
 def _may_wait(function: Any) -> bool:

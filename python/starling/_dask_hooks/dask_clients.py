@@ -9,12 +9,11 @@ from __future__ import annotations
 import copy
 import functools
 import sys
-import types
 import weakref
 from collections.abc import Callable
 from typing import Any, Final
 
-from starling._dask_compat import import_hooks
+from starling._dask_compat import patching
 
 _SETTING_OF_DASK: Final = "dask.distributed"
 
@@ -33,7 +32,7 @@ def keep_scheduler(setting: object) -> None:
     global _setting
     _setting = setting
     _own_settings.add(setting)
-    import_hooks.after_import("distributed", _wrap_closing)
+    _wrap_closing()
     _earlier.update(_default_clients())
 
 
@@ -79,9 +78,8 @@ def _default_clients() -> list[object]:
 
 
 @functools.cache
-def _wrap_closing(package: types.ModuleType) -> None:
-    if not hasattr(package, "__starling__") and hasattr(getattr(package, "client", None), "_del_global_client"):
-        package.client._del_global_client = functools.partial(_forget_client, package.client._del_global_client)
+def _wrap_closing() -> None:
+    patching.attach("closing_dask_clients", _forget_client)
 
 
 def _forget_client(forget: Callable[[object], None], client: object) -> None:

@@ -54,6 +54,14 @@ def _guard_to_zarr(to_zarr: Callable[..., Any], /, *args: object, **kwargs: obje
     return result
 
 
+def _refuse_any_memory_store(to_zarr: Callable[..., Any], /, *args: object, **kwargs: object) -> object:
+    """For a release whose parameters are unknown. A dictionary by keyword may hold options."""
+    by_keyword = [value for name, value in kwargs.items() if type(value) is not dict or name in ("url", "store")]
+    if any(map(_is_in_memory, (*args, *by_keyword))) and computes_on_cluster():
+        raise RuntimeError(_REFUSAL)
+    return to_zarr(*args, **kwargs)
+
+
 def _is_in_memory(target: object) -> bool:
     zarr = sys.modules.get("zarr")
     if zarr is None:
@@ -64,4 +72,7 @@ def _is_in_memory(target: object) -> bool:
     return type(store) in (dict, zarr.storage.MemoryStore)
 
 
-WRAPPERS: Final[dict[str, patching.Wrapper]] = {"memory_store": _guard_to_zarr}
+WRAPPERS: Final[dict[str, patching.Wrapper]] = {
+    "memory_store": _guard_to_zarr,
+    "memory_store_guard": _refuse_any_memory_store,
+}

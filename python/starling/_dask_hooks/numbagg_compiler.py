@@ -6,17 +6,11 @@ import types
 from typing import Any
 
 from starling._core import open_clients
-from starling._dask_compat import import_hooks
+from starling._dask_compat import patching
 
 
 def install() -> None:
-    import_hooks.optimize_after_import("numbagg.decorators", _replace_numba)
-
-
-def _replace_numba(decorators: types.ModuleType) -> None:
-    numba = getattr(decorators, "numba", None)
-    if isinstance(numba, types.ModuleType):
-        vars(decorators)["numba"] = _CachingNumba(numba)
+    patching.replace("numbagg_compiler", _CachingNumba)
 
 
 class _CachingNumba:

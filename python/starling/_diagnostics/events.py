@@ -13,7 +13,7 @@ import warnings
 from collections.abc import Callable, Iterator
 from typing import Any, Final, TypeAlias
 
-from starling import errors
+from starling import _fallbacks, errors
 from starling._core.durations import deadline
 from starling._core.rpc_request import RpcRequest
 from starling._core.session import Session
@@ -276,18 +276,14 @@ def _print(event: Event) -> None:
     print(*call["args"], sep=call.get("sep"), end=call.get("end"), file=file, flush=bool(call.get("flush")))
 
 
-_warned_once: Final[set[str]] = set()
-"""The subjects of the warnings that every process may send, and that the user sees once."""
-
-
 def _warn(event: Event) -> None:
     if StandIn.is_used and isinstance(event[1], dict) and "message" not in event[1]:
         raise TypeError("this event is not a warning: give a string, or a dict with a `message`")
     call = event[1] if isinstance(event[1], dict) and "message" in event[1] else {"message": event[1]}
     if isinstance(call.get("once"), str):
-        if call["once"] in _warned_once:
+        if call["once"] in _fallbacks.warned_subjects:
             return
-        _warned_once.add(call["once"])
+        _fallbacks.warned_subjects.add(call["once"])
     # `getattr` on a lazy module would trigger an import.
     known = (getattr(sys.modules.get(module), "__dict__", {}).get(name) for module, name in call.get("categories", ()))
     category = next((it for it in known if isinstance(it, type) and issubclass(it, Warning)), UserWarning)

@@ -14,7 +14,7 @@ import types
 from importlib.machinery import ModuleSpec
 from typing import Any, Final, NoReturn
 
-from starling._dask_compat import import_hooks
+from starling._dask_compat import patching
 from starling._distributed.module_names import SubmoduleFinder, claim_modules
 from starling._distributed.names import NAMES
 from starling._distributed.platforms import PlatformFinder, shim
@@ -56,14 +56,11 @@ def as_distributed() -> None:
         _install()
         jobqueue.install_defaults()
         sys.meta_path.insert(0, PlatformFinder)
-        import_hooks.after_import("dask_mpi", _replace_close_signal)
+        patching.replace("mpi_close_signal", _load_close_signal)
 
 
-def _replace_close_signal(package: types.ModuleType) -> None:
-    replacement = pkgutil.resolve_name("starling._clusters.servers.shutdown:send_close_signal")
-    for name, module in list(sys.modules.items()):
-        if name.partition(".")[0] == package.__name__ and "send_close_signal" in vars(module):
-            vars(module)["send_close_signal"] = replacement
+def _load_close_signal(_original: object) -> object:
+    return pkgutil.resolve_name("starling._clusters.servers.shutdown:send_close_signal")
 
 
 _inactive_modules: dict[str, types.ModuleType] = {}

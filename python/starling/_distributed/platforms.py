@@ -6,16 +6,15 @@ entry points name its modules. From then on, an `import` statement gives the shi
 
 from __future__ import annotations
 
-import builtins
 import importlib
 import importlib.machinery
 import sys
 import types
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from starling._core import event_loop, open_clients
-from starling._dask_compat import import_hooks
+from starling._dask_compat import patching
 from starling._distributed.module_names import claim_modules
 
 PLATFORMS: Final = ("coiled", "dask_cloudprovider", "dask_gateway", "dask_kubernetes")
@@ -40,8 +39,13 @@ class PlatformFinder:
 def _load_real() -> None:
     claim_modules(False)
     shim.update({name: sys.modules.pop(name) for name in list(sys.modules) if f"{name}.".startswith("distributed.")})
-    original = builtins.__import__
+    patching.replace("platform_imports", _choosing_by_importer)
+    importlib.import_module("distributed")
+    for key in ("cluster_client", "gateway_client", "coiled_client"):
+        patching.replace(key, lambda _: get_client)
 
+
+def _choosing_by_importer(original: Callable[..., types.ModuleType]) -> Callable[..., types.ModuleType]:
     def import_by_importer(
         name: str,
         globals: Mapping[str, Any] | None = None,
@@ -61,16 +65,7 @@ def _load_real() -> None:
                     return shim[module]
         return original(name, globals, locals, fromlist or (), level)
 
-    builtins.__import__ = import_by_importer
-    importlib.import_module("distributed.deploy.cluster").Cluster.get_client = get_client
-    for platform in PLATFORMS:
-        import_hooks.after_import(platform, _replace_get_client)
-
-
-def _replace_get_client(package: types.ModuleType) -> None:
-    for cls in [value for value in vars(package).values() if isinstance(value, type)]:
-        if "get_client" in vars(cls):
-            cls.get_client = get_client  # type: ignore[attr-defined]
+    return import_by_importer
 
 
 def get_client(self: Any, set_as_default: bool = True) -> Any:

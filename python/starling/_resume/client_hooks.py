@@ -13,6 +13,7 @@ from starling._dask_compat import patching
 from starling._diagnostics import summaries
 from starling._resume.calls import ResumableCalls, describe_data
 from starling._resume.dask_io.tracker import FileTracker
+from starling._resume.observing.libraries import refuse_changed_libraries
 
 if TYPE_CHECKING:
     from starling._core.session import Session
@@ -56,17 +57,20 @@ class ClientHooks(JournalHooks):
     def plan_calls(
         self, func: Callable[..., Any], function: PickledFunction, kwargs: Mapping[str, Any], is_pure: bool
     ) -> ResumableCalls | None:
+        refuse_changed_libraries()
         is_internal = str(getattr(func, "__module__", "")).startswith(_ENGINE_PACKAGES)
         return None if is_internal else ResumableCalls(self._job, self._session, func, function, kwargs, is_pure)
 
     def plan_graph(self, graph: TaskGraph, target: Target) -> None:
         from starling._resume.planning import ResumePlan
 
+        refuse_changed_libraries()
         graph.saver = ResumePlan(self._job, graph, target)
 
     def compute_frames(self, roots: list[Any], compute: Callable[[], Any]) -> Any:
         from starling._resume.whole_results import compute_frames
 
+        refuse_changed_libraries()
         return compute() if self._session.no_sql_reason else compute_frames(self._job, self._session, roots, compute)
 
     def drop_unreadable(self, error: Exception) -> bool:

@@ -47,6 +47,7 @@ class Recording:
     )
 
     def __init__(self, call: Received) -> None:
+        libraries.refuse_changed_libraries()
         self._call, self._request, self._thread = call, save_requests.read(call), threading.get_ident()
         self._stream = saving.saver.stream(self._request.destination)
         self._accesses: Accesses | None = None
@@ -94,6 +95,8 @@ class Recording:
 
     def finish(self, pieces: Sequence[Buffer]) -> None:
         """Called if the task has succeeded. `pieces` is empty if the result has parts, which are never saved."""
+        # The task itself may have imported the library.
+        libraries.refuse_changed_libraries()
         seconds = time.perf_counter() - self._started
         if observer.running.pop(self._thread, None) is None:
             return

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from starling._core.durations import seconds
 from starling._core.sizes import parse_bytes
+from starling._dask_compat import patching
 from starling._settings import config, loggers
 from starling._settings.table import SETTINGS
 
@@ -83,7 +84,11 @@ def print_settings() -> None:
 
 def print_warnings_plainly() -> None:
     """Makes a command's warnings look like a node's."""
-    warnings.formatwarning = lambda message, *_, **__: f"warning: {message}\n"
+    patching.replace("plain_warnings", lambda _: _format_warning)
+
+
+def _format_warning(message: object, *_: object, **__: object) -> str:
+    return f"warning: {message}\n"
 
 
 def apply_to_process() -> None:

@@ -10,7 +10,7 @@ import sys
 import traceback
 import types
 from collections.abc import Callable, Iterator
-from typing import Any, cast
+from typing import Any
 
 import cloudpickle
 
@@ -18,7 +18,7 @@ from starling import _distributed
 from starling._clusters.deploy import program as program_module
 from starling._clusters.deploy.program import IMPORTS_VARIABLE, MAIN_IN_TASKS, Program
 from starling._core import open_clients
-from starling._dask_compat import bag_maps, held_files, import_hooks, patching, remote_netcdf
+from starling._dask_compat import bag_maps, held_files, patching, remote_netcdf
 from starling._protocol import full_collections
 from starling._protocol.call_format import StandIn
 from starling._settings import nodes
@@ -36,7 +36,7 @@ def preparing() -> Iterator[None]:
     if program is not None:
         sys.path[:] = program.path
     nodes.apply_to_process()
-    import_hooks.after_import("multiprocessing.reduction", _send_by_value)
+    patching.replace("pool_pickler", lambda _: _reduce_by_value)
     held_files.install(is_worker=True)
     remote_netcdf.install()
     store_hooks.install()
@@ -56,7 +56,6 @@ def preparing() -> Iterator[None]:
     os.environ.pop(IMPORTS_VARIABLE, None)
     if program is not None and program.script is not None:
         _import_script(program.script, program.module)
-    patching.silence_warnings()
     open_clients.serve_tasks(has_real)
 
 
@@ -81,29 +80,28 @@ def _import_script(script: str, name: str | None) -> None:
 @contextlib.contextmanager
 def _without_exit_handlers(main: types.ModuleType) -> Iterator[None]:
     """Discards the `atexit` handlers that the script registers, since this process may exit in the middle of a job."""
-    register, script_handlers = atexit.register, list[Callable[..., Any]]()
+    script_handlers: list[Callable[..., Any]] = []
 
-    def record(handler: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-        if sys._getframe(1).f_globals is main.__dict__:
-            script_handlers.append(handler)
-        return register(handler, *args, **kwargs)
+    def recording(register: Callable[..., Any]) -> Callable[..., Any]:
+        def record(handler: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+            if sys._getframe(1).f_globals is main.__dict__:
+                script_handlers.append(handler)
+            return register(handler, *args, **kwargs)
 
-    atexit.register = cast(Any, record)
+        return record
+
+    restore = patching.replace_temporarily("exit_handlers", recording)
     try:
         yield
     finally:
-        atexit.register = register
+        restore()
         for handler in script_handlers:
             atexit.unregister(handler)
 
 
-def _send_by_value(reduction: types.ModuleType) -> None:
+def _reduce_by_value(_pickler: object, value: object) -> Any:
     """Lets a task pass `__main__` functions to a `multiprocessing.Pool`. They arrived pickled by value, so their names
     resolve to nothing, or to different objects."""
-
-    def reducer_override(_: object, value: object) -> Any:
-        if isinstance(value, (types.FunctionType, type)) and value.__module__ == "__main__":
-            return cloudpickle.loads, (cloudpickle.dumps(value),)
-        return NotImplemented
-
-    reduction.ForkingPickler.reducer_override = reducer_override
+    if isinstance(value, (types.FunctionType, type)) and value.__module__ == "__main__":
+        return cloudpickle.loads, (cloudpickle.dumps(value),)
+    return NotImplemented

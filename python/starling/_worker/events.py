@@ -17,8 +17,9 @@ from typing import Any, Final
 
 from starling import _fallbacks, _os
 from starling._core import task_context, thread_context
+from starling._dask_compat import patching
 from starling._protocol import bundle_format, event_format
-from starling.errors import OptimizationWarning
+from starling.errors import OptimizationWarning, VersionMismatchWarning
 
 _TIMEOUT_MS: Final = 10_000
 """How long to block while the cluster is not accepting events."""
@@ -166,11 +167,23 @@ def notify_sender(bundle: bundle_format.Bundle, topic: str, text: str) -> None:
     current().log_event(bundle_format.NOTICE_TOPIC, [bundle.sender, topic, text])
 
 
+def send_patch_warnings() -> None:
+    """Warns the clients of the patches that this process has had to skip."""
+    for subject in list(patching.unsent_warnings):
+        message = patching.unsent_warnings.pop(subject, None)
+        if message is not None:
+            _warn_clients(subject, message, (VersionMismatchWarning,))
+
+
 def _warn_of_fallback(subject: str, message: str) -> bool:
+    return _warn_clients(subject, message, (OptimizationWarning, RuntimeWarning))
+
+
+def _warn_clients(subject: str, message: str, classes: tuple[type[Warning], ...]) -> bool:
     """Each process may send the same subject, of which a client shows only the first."""
     events = current()
     if events.is_open:
-        categories = [(kind.__module__, kind.__name__) for kind in (OptimizationWarning, RuntimeWarning)]
+        categories = [(kind.__module__, kind.__name__) for kind in classes]
         events.log_line("WARNING", message)
         events.log_event("warn", {"message": message, "categories": categories, "once": subject})
     return events.is_open

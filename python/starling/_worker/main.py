@@ -10,6 +10,7 @@ import sys
 from starling import _os
 from starling._code import imported_sources
 from starling._core import task_context
+from starling._dask_compat import patching
 from starling._protocol.wire import Connection
 from starling._worker import ending, environment, slot
 
@@ -35,6 +36,7 @@ def main() -> None:
         os.close(descriptor)
     if not options.fork_server:
         _attach(node_socket)
+    patching.keep_warnings_for_clients()
     if os.environ.get(task_context.OBSERVE_VARIABLE):
         if options.fork_server:
             # A journal observes the imports of each process.

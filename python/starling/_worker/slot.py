@@ -28,6 +28,7 @@ from starling._core import kernel_library, open_clients, task_context, thread_co
 from starling._core.session import Session
 from starling._core.task_context import functions_by_thread
 from starling._core.task_context import get_worker as get_worker
+from starling._dask_compat import patching
 from starling._protocol import (
     bundle_format,
     call_bundles,
@@ -54,7 +55,7 @@ from starling._worker import (
 )
 from starling._worker.actor_host import ActorHost
 from starling._worker.call_threads import CallThreads
-from starling._worker.events import notify_sender, to_node
+from starling._worker.events import notify_sender, send_patch_warnings, to_node
 from starling._worker.failures import raised_frame, reschedule_request
 from starling._worker.prefetch import Call, PrefetchBuffer
 from starling._worker.shared_arrays import shared_arrays
@@ -275,6 +276,8 @@ class Slot:
                 recording.close()
             if raster_options.left_open:
                 raster_options.publish(thread)
+            if patching.unsent_warnings:
+                send_patch_warnings()
             del self._running[thread], functions_by_thread[thread], task_keys.calls_by_thread[thread]
             if self._uses:
                 for use in reversed(self._uses.pop(thread, ())):

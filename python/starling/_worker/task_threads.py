@@ -9,9 +9,11 @@ from __future__ import annotations
 import contextvars
 import functools
 import threading
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from starling._core import task_options, thread_context
+from starling._dask_compat import patching
 
 if TYPE_CHECKING:
     from starling._worker.threads import ThreadHost, ThreadSlot
@@ -27,33 +29,34 @@ class Origin(NamedTuple):
 origin: Final[contextvars.ContextVar[Origin | None]] = contextvars.ContextVar("thread_origin", default=None)
 _lock: Final = threading.Lock()
 _hosts: Final[set[ThreadHost]] = set()
-_wrapper: object = None
+_restore_start: Callable[[], bool] | None = None
 
 
 def track(host: ThreadHost) -> None:
     """Records the origins of new threads, until :func:`untrack`."""
-    global _wrapper
+    global _restore_start
     with _lock:
         _hosts.add(host)
-        if _wrapper is None:
-            start = threading.Thread.start
-
-            @functools.wraps(start)
-            def start_with_origin(self: threading.Thread) -> None:
-                _pass_on_origin(self)
-                start(self)
-
-            _wrapper = threading.Thread.start = start_with_origin  # type: ignore[method-assign]
+        if _restore_start is None:
+            _restore_start = patching.replace_temporarily("thread_start", _with_origin)
 
 
 def untrack(host: ThreadHost) -> None:
     """Removes the wrapper with the last cluster, unless a library has wrapped it in turn."""
-    global _wrapper
+    global _restore_start
     with _lock:
         _hosts.discard(host)
-        if not _hosts and threading.Thread.start is _wrapper:
-            threading.Thread.start = vars(_wrapper)["__wrapped__"]  # type: ignore[method-assign]
-            _wrapper = None
+        if not _hosts and _restore_start is not None and _restore_start():
+            _restore_start = None
+
+
+def _with_origin(start: Callable[[threading.Thread], None]) -> Callable[[threading.Thread], None]:
+    @functools.wraps(start)
+    def start_with_origin(self: threading.Thread) -> None:
+        _pass_on_origin(self)
+        start(self)
+
+    return start_with_origin
 
 
 def _pass_on_origin(thread: threading.Thread) -> None:

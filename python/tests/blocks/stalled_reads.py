@@ -2,7 +2,7 @@
 
 import collections
 import contextlib
-import importlib
+import pkgutil
 import re
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -17,6 +17,7 @@ import pytest
 import zarr
 
 from starling import Semaphore
+from starling._dask_compat.patches import PATCHES
 from starling._worker.stalled_requests import hedging, hooks
 
 BODY = b"n\n" + b"3\n" * 499
@@ -120,8 +121,7 @@ def test_each_hook_finds_its_target(client):
     def find_unwrapped():
         unwrapped = []
         for target in hooks.TARGETS:
-            module = importlib.import_module(target.module)
-            function = getattr(getattr(module, target.owner) if target.owner else module, target.name)
+            function = pkgutil.resolve_name(PATCHES[target.key].target)
             if function.__code__.co_filename != hooks.__file__:
                 unwrapped.append(target)
         return unwrapped

@@ -24,9 +24,9 @@ from nodes import Nodes
 from waiting import TIMEOUT_SECONDS
 
 import starling
-from starling import Client
+from starling import Client, _doctor
 from starling._dask_compat import patching, releases
-from starling._dask_compat.patches import PATCHES
+from starling._dask_compat.patches import PATCHES, collections, journal
 from starling._frames import hooks as frame_hooks
 
 PACKAGE = Path(starling.__file__).parent
@@ -34,6 +34,12 @@ OUTSIDE = [file for file in PACKAGE.rglob("*.py") if not file.is_relative_to(PAC
 PRIVATE_NAME = re.compile(r"(^|\.)_(?!_)")
 DOCUMENTED_MEMBERS = {"_asdict", "_current_frames", "_exit", "_fields", "_getframe", "_make", "_replace"}
 """Public members of the standard library that begin with an underscore."""
+CLIENT_ROWS = {
+    key: patch
+    for key, patch in (collections.ROWS | journal.WRITERS).items()
+    if patch.package in ("dask", "xarray") and key != "bag_map"
+}
+"""The patches of collections that each client applies. `test_patch_table.py` covers the others."""
 
 
 def nodes_of(file: Path) -> Iterator[Any]:
@@ -83,7 +89,7 @@ def test_other_packages_use_only_private_members_that_starling_defines() -> None
     assert sorted(use for use in used if PRIVATE_NAME.match(use[1]) and use[1] not in defined) == []
 
 
-@pytest.mark.parametrize("key", PATCHES)
+@pytest.mark.parametrize("key", CLIENT_ROWS)
 def test_a_target_exists_and_is_patched_if_it_is_needed(client: Client, key: str) -> None:
     patch = PATCHES[key]
     assert patching.find_problem(key) is None
@@ -110,6 +116,9 @@ def test_the_scheduler_has_its_name(client: Client) -> None:
         (lambda a: 0, "a, b", False),
         (lambda a, c, b=1: 0, "a, ..., b", True),
         (lambda a, c, **b_and_others: 0, "a, ..., b", False),
+        (lambda a, b: 0, "_, b", True),
+        (lambda a: 0, "a, _", False),
+        (os.stat, "any", True),
         (None, "", False),
     ],
 )
@@ -173,7 +182,7 @@ def outcomes(lines: list[str]) -> list[str]:
 
 @pytest.mark.full_program
 def test_each_missing_target_warns_once_and_doctor_names_it(tmp_path: Path) -> None:
-    keys = [key for key, patch in PATCHES.items() if patching.is_needed(key) and not patch.applied_by]
+    keys = list(filter(patching.is_needed, CLIENT_ROWS))
     script = """
         import sys, dask.array, dask.bag, dask.dataframe, xarray
         from starling import _doctor
@@ -295,6 +304,21 @@ def test_dask_writes_are_refused_without_the_function_for_locks(tmp_path: Path) 
 
 
 @pytest.mark.full_program
+def test_a_store_in_memory_is_refused_whatever_the_parameters_of_to_zarr(tmp_path: Path) -> None:
+    script = """
+        import dask.array as da
+        da.to_zarr = da.core.to_zarr = lambda array, store, options=None: print("written")
+        with starling.Client(n_workers=0):
+            da.to_zarr(da.ones(2), "array.zarr", options={})
+            try:
+                da.to_zarr(da.ones(2), store={})
+            except RuntimeError as error:
+                print("refused:", error)
+    """
+    assert outcomes(run(script, tmp_path)) == ["warning", "warning", "written", "refused"]
+
+
+@pytest.mark.full_program
 def test_shuffles_by_disk_are_refused_unless_the_cluster_is_local(nodes: Nodes, tmp_path: Path) -> None:
     script = """
         import sys, dask.bag as db, dask.dataframe as dd, pandas
@@ -341,7 +365,10 @@ def test_doctor_prints_the_versions_the_patches_and_the_engine(client: Client, p
     ((verdict, versions),) = findings["python"]
     assert (verdict, f"dask {dask.__version__}, " in versions) == ("ok", True)
     listed = [(verdict, text.split()[0].rstrip(":")) for verdict, text in findings["patch"]]
-    assert listed == [("ok", patch.name) for patch in PATCHES.values() if not patch.guards]
+    installed = [patch for patch in PATCHES.values() if _doctor._is_installed(patch.package) and not patch.guards]
+    # fsspec cannot read URLs without aiohttp.
+    has_http = _doctor._is_installed("aiohttp")
+    assert listed == [("ok", patch.name) for patch in installed if has_http or ".http." not in patch.name]
     is_on = releases.schedules_expressions() and client._session.no_sql_reason is None
     assert [text.split()[0] for _, text in findings["engine"]] == ["on" if is_on else "off"]
 

@@ -30,11 +30,16 @@ from waiting import TIMEOUT_SECONDS
 
 import starling
 from starling._dask_compat import parquet_tokens, patching
-from starling._dask_compat.patches import PATCHES
+from starling._dask_compat.patches import collections, journal
 
 pytestmark = pytest.mark.full_program
 
-WRAPPED = [key for key, patch in PATCHES.items() if patch.parameters is not None and patching.is_needed(key)]
+WRAPPED = [
+    key
+    for key, patch in (collections.ROWS | journal.WRITERS).items()
+    if patch.package in ("dask", "xarray") and patch.parameters and key != "bag_map" and patching.is_needed(key)
+]
+"""Only workers patch `map_chunk`."""
 ROWS = pd.DataFrame({"key": np.random.default_rng(0).random(2000), "n": np.arange(2000) % 7})
 
 

@@ -19,7 +19,8 @@ from waiting import until
 
 import starling
 from starling import Client, OptimizationWarning, ResumeError, _fallbacks, _passes
-from starling._dask_compat import import_hooks, sources
+from starling._dask_compat import import_hooks, patching, sources
+from starling._dask_compat.patches import PATCHES, Patch
 from starling._graph import pipeline
 
 VALUES = np.random.default_rng(0).random((600, 400))
@@ -47,7 +48,7 @@ def warned(monkeypatch):
     """Returns the texts of the warnings so far, in a process that is set up like a user's."""
     monkeypatch.delenv(_fallbacks.STRICT_VARIABLE)
     monkeypatch.setattr(_fallbacks, "_reported", set())
-    monkeypatch.setattr("starling._diagnostics.events._warned_once", set())
+    monkeypatch.setattr(_fallbacks, "warned_subjects", set())
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         yield lambda: [str(each.message) for each in caught if each.category is OptimizationWarning]
@@ -217,11 +218,12 @@ def test_a_failed_patch_for_speed_does_not_fail_the_import(warned, monkeypatch, 
     (tmp_path / "patched_library.py").write_text("value = 1")
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setitem(import_hooks._hooks, "patched_library", {})
-    import_hooks.optimize_after_import("patched_library", fail)
+    monkeypatch.setitem(PATCHES, "failing", Patch("patched_library:value", "fails"))
+    patching.replace("failing", fail)
     assert importlib.import_module("patched_library").value == 1
     del sys.modules["patched_library"]
     (text,) = warned()
-    assert "a patch of patched_library" in text
+    assert "the patch of patched_library.value" in text
 
 
 def break_worker():

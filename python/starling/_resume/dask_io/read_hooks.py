@@ -10,18 +10,17 @@ import os
 import sys
 import traceback
 import types
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Final, Protocol
 
 from starling._code.importer import variables_of
-from starling._dask_compat import import_hooks
+from starling._dask_compat import import_hooks, patching
+from starling._dask_compat.patches.journal import SCRIPT_QUERIES, SCRIPT_READS
 from starling._resume.dask_io.location import Location
 from starling._resume.observing.callers import is_users_module
 
 _UNOBSERVED_READERS: Final = ("tensorstore", "zarrs", "osgeo", "obstore")
-_DUCKDB_QUERIES: Final = ("sql", "query", "execute", "executemany", "from_query", "read_parquet", "from_parquet")
-_DUCKDB_RESULTS: Final = ("fetch", "to_", "write_", "df", "arrow", "pl", "show", "execute")
-_POLARS_RESULTS: Final = ("collect", "_collect", "sink_", "profile")
+_PATCHES: Final = SCRIPT_READS | SCRIPT_QUERIES
 _OWN_MODULES: Final = tuple(
     f"starling._resume.{name}" for name in ("dask_io.location", "dask_io.leftovers", "journal.folder")
 )
@@ -39,11 +38,15 @@ clients: Final[list[Listener]] = []
 
 @functools.cache
 def install() -> None:
-    import_hooks.after_import("fsspec.asyn", _wrap_fsspec)
-    import_hooks.after_import("zarr", _wrap_zarr)
-    import_hooks.after_import("pyarrow.dataset", _wrap_pyarrow)
-    import_hooks.after_import("polars", _wrap_polars)
-    import_hooks.after_import("duckdb", _wrap_duckdb)
+    _call_before("fsspec_call", _report_fsspec_call)
+    patching.replace("zarr_get", _observed_get)
+    patching.replace("zarr_list", _observed_listing)
+    for key in ("arrow_dataset", "arrow_files", "polars_read", "polars_scan"):
+        _call_before(key, _report_source)
+    for key in SCRIPT_QUERIES:
+        _call_before(key, _report_unknown)
+    for name in {row.trigger for row in _PATCHES.values()}:
+        import_hooks.after_import(name, _report_skipped_patches)
     for name in _UNOBSERVED_READERS:
         if name not in sys.modules:
             import_hooks.after_import(name, _report_unknown)
@@ -54,7 +57,16 @@ def may_miss_reads(folder: Location) -> bool:
         return True
     if "duckdb" in sys.modules and _holds_duckdb_function():
         return True
-    return any(name in sys.modules for name in _UNOBSERVED_READERS)
+    return _lacks_patch() or any(name in sys.modules for name in _UNOBSERVED_READERS)
+
+
+def _lacks_patch() -> bool:
+    return any(key in patching.skipped for key in _PATCHES)
+
+
+def _report_skipped_patches(_module: types.ModuleType) -> None:
+    if _lacks_patch():
+        _report_unknown()
 
 
 def _holds_duckdb_function() -> bool:
@@ -83,82 +95,54 @@ def _report_unknown(*_: object) -> None:
         client.prepare_unknown_reads()
 
 
-def _call_before(owner: Any, names: Iterable[str], hook: Callable[..., None]) -> None:
-    """The hook gets the arguments of these functions of a module or class."""
-    for name in names:
-        if callable(getattr(owner, name, None)):
-            wrapper = _preceded_by(hook, getattr(owner, name))
-            if isinstance(owner, types.ModuleType):
-                # A task that holds it is pickled with this name.
-                wrapper.__module__ = owner.__name__
-                wrapper.__qualname__ = name
-            setattr(owner, name, wrapper)
+def _call_before(key: str, hook: Callable[..., None]) -> None:
+    """The hook gets the arguments of each call of the patch's target."""
+    module, _, member = _PATCHES[key].target.partition(":")
+
+    def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
+        @functools.wraps(function)
+        def wrapper(*args: Any, **kwargs: Any) -> Any:
+            if clients:
+                hook(*args, *kwargs.values())
+            return function(*args, **kwargs)
+
+        if "." not in member:
+            # A task that holds it is pickled with this name.
+            wrapper.__module__ = module
+            wrapper.__qualname__ = member
+        return wrapper
+
+    patching.replace(key, decorate)
 
 
-def _preceded_by(hook: Callable[..., None], function: Callable[..., Any]) -> Callable[..., Any]:
-    @functools.wraps(function)
-    def wrapper(*args: Any, **kwargs: Any) -> Any:
-        if clients:
-            hook(*args, *kwargs.values())
-        return function(*args, **kwargs)
-
-    return wrapper
-
-
-def _methods_of(cls: type, prefixes: tuple[str, ...]) -> list[str]:
-    return [name for name in vars(cls) if name.startswith(prefixes)]
-
-
-def _wrap_polars(polars: types.ModuleType) -> None:
-    _call_before(polars, ["read_parquet", "scan_parquet"], _report_source)
-    _call_before(polars, ["collect_all", "collect_all_async"], _report_unknown)
-    _call_before(polars.LazyFrame, _methods_of(polars.LazyFrame, _POLARS_RESULTS), _report_unknown)
-
-
-def _wrap_duckdb(duckdb: types.ModuleType) -> None:
-    _call_before(duckdb, _DUCKDB_QUERIES, _report_unknown)
-    _call_before(duckdb.DuckDBPyConnection, _DUCKDB_QUERIES, _report_unknown)
-    _call_before(duckdb.DuckDBPyRelation, _methods_of(duckdb.DuckDBPyRelation, _DUCKDB_RESULTS), _report_unknown)
-
-
-def _wrap_pyarrow(dataset: types.ModuleType) -> None:
-    # The script may hold the first, which calls the second.
-    _call_before(dataset, ["dataset", "_filesystem_dataset"], _report_source)
-
-
-def _wrap_fsspec(asyn: types.ModuleType) -> None:
+def _report_fsspec_call(_loop: object = None, function: object = None, *arguments: object) -> None:
     """Each blocking call of a file system such as s3fs passes through `sync`."""
-
-    def report_call(_loop: object = None, function: object = None, *arguments: object) -> None:
-        frames = traceback.walk_stack(sys._getframe())
-        if not any(frame.f_globals.get("__name__") in _OWN_MODULES for frame, _ in frames):
-            # The first one may be the file system.
-            for argument in arguments[:2]:
-                _report(argument, is_tree=getattr(function, "__name__", "") != "_exists")
-
-    _call_before(asyn, ["sync"], report_call)
+    frames = traceback.walk_stack(sys._getframe())
+    if not any(frame.f_globals.get("__name__") in _OWN_MODULES for frame, _ in frames):
+        # The first one may be the file system.
+        for argument in arguments[:2]:
+            _report(argument, is_tree=getattr(function, "__name__", "") != "_exists")
 
 
-def _wrap_zarr(zarr: types.ModuleType) -> None:
+def _observed_get(original: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
     import asyncio
 
-    store_class = getattr(zarr.storage, "FsspecStore", None)
-    if store_class is None:
-        return
-    original_get = store_class.get
-    original_list = store_class.list_prefix
-
-    @functools.wraps(original_get)
+    @functools.wraps(original)
     async def get(store: Any, key: str, *args: Any, **kwargs: Any) -> Any:
         if clients:
             await asyncio.to_thread(_report, f"{store.path.rstrip('/')}/{key}", False)
-        return await original_get(store, key, *args, **kwargs)
+        return await original(store, key, *args, **kwargs)
 
-    @functools.wraps(original_list)
+    return get
+
+
+def _observed_listing(original: Callable[[Any, str], AsyncIterator[str]]) -> Callable[[Any, str], AsyncIterator[str]]:
+    import asyncio
+
+    @functools.wraps(original)
     async def list_prefix(store: Any, prefix: str) -> AsyncIterator[str]:
         await asyncio.to_thread(_report, f"{store.path.rstrip('/')}/{prefix}", True)
-        async for key in original_list(store, prefix):
+        async for key in original(store, prefix):
             yield key
 
-    store_class.get = get
-    store_class.list_prefix = list_prefix
+    return list_prefix

@@ -5,9 +5,10 @@ from __future__ import annotations
 import contextvars
 import functools
 import types
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol
 
-from starling._dask_compat import import_hooks, private_members
+from starling._dask_compat import patching, private_members
 from starling._protocol import main_thread
 from starling._resume.dask_io.location import Location
 from starling._resume.observing.observer import observing, running
@@ -31,8 +32,8 @@ clients: Final[list[Listener]] = []
 
 @functools.cache
 def install() -> None:
-    import_hooks.after_import("fsspec", _wrap_open)
-    import_hooks.after_import("zarr", _wrap_set)
+    patching.replace("fsspec_open", _observed_open)
+    patching.replace("zarr_upload", _observed_upload)
 
 
 def _listeners() -> list[Listener]:
@@ -40,17 +41,14 @@ def _listeners() -> list[Listener]:
     return list(clients) if task is None else [task.recorder()]
 
 
-@functools.cache
-def _wrap_open(fsspec: types.ModuleType) -> None:
-    original = fsspec.AbstractFileSystem.open
-
+def _observed_open(original: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(original)
     def open_file(fs: Any, path: Any, mode: str = "rb", *args: Any, **kwargs: Any) -> Any:
         if "r" not in mode:
             observing(_report_open, fs, path, mode)
         return original(fs, path, mode, *args, **kwargs)
 
-    fsspec.AbstractFileSystem.open = open_file
+    return open_file
 
 
 def _report_open(_frame: types.FrameType, fs: Any, path: Any, mode: str) -> None:
@@ -62,14 +60,8 @@ def _report_open(_frame: types.FrameType, fs: Any, path: Any, mode: str) -> None
         listener.before_open(file)
 
 
-@functools.cache
-def _wrap_set(zarr: types.ModuleType) -> None:
+def _observed_upload(original: Callable[..., Awaitable[None]]) -> Callable[..., Awaitable[None]]:
     import asyncio
-
-    store_class = getattr(zarr.storage, "FsspecStore", None)
-    if store_class is None:
-        return
-    original = store_class.set
 
     @functools.wraps(original)
     async def set_object(store: Any, key: str, *args: Any, **kwargs: Any) -> None:
@@ -80,7 +72,7 @@ def _wrap_set(zarr: types.ModuleType) -> None:
         if _listeners():
             await asyncio.to_thread(observing, _report_upload, store, key, True)
 
-    store_class.set = set_object
+    return set_object
 
 
 def _report_upload(_frame: types.FrameType, store: Any, key: str, has_ended: bool) -> None:

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-import builtins
 import collections
 import fcntl
 import functools
 import io
 import linecache
 import os
-import pathlib
 import re
 import sys
 import types
 from collections.abc import Callable
 from typing import Any, Final, cast
 
+from starling._dask_compat import patching
 from starling._resume.journal.executions import Operation
 from starling._resume.observing import libraries, observer, open_files, sqlite_tables, stamps
 from starling._resume.observing.accesses import CONNECTION, SUBPROCESS
@@ -48,17 +47,14 @@ def install() -> None:
     sys.addaudithook(_audit)
     # The script may hold the original, which is pickled by this name.
     io.open.__module__ = "_io"
-    builtins.open = io.open = _Open(io.open)
-    for name in ("stat", "lstat", "access"):
-        original = getattr(os, name)
-        setattr(os, name, wrapper := _Probe(original))
-        for functions in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks, os.supports_effective_ids):
-            functions.update([wrapper] * (original in functions))
-    if accessor := getattr(pathlib, "_NormalAccessor", None):
-        # Python 3.10 has bound the originals.
-        accessor.stat, accessor.open = os.stat, io.open
-    environment: Any = type(os.environ)
-    environment.__getitem__ = _observe_variables(environment.__getitem__)
+    patching.replace("io_open", _Open)
+    patching.replace("builtin_open", lambda _: io.open)
+    for key in ("os_stat", "os_lstat", "os_access"):
+        patching.replace(key, _make_probe)
+    # Python 3.10 has bound the originals.
+    patching.replace("pathlib_open", lambda _: io.open)
+    patching.replace("pathlib_stat", lambda _: os.stat)
+    patching.replace("environment", _observe_variables)
     sys.meta_path.append(_MissingModules())
     libraries.install()
     sqlite_tables.install()
@@ -233,6 +229,15 @@ class _Probe(_Builtin):
         observer.report(frame, "read", kind + path)
 
 
+def _make_probe(original: Callable[..., Any]) -> _Probe:
+    probe = _Probe(original)
+    # `shutil` looks for the function in these sets.
+    for functions in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks, os.supports_effective_ids):
+        if original in functions:
+            functions.add(probe)
+    return probe
+
+
 class _Write(_Builtin):
     """`os.write`, which is wrapped only once a task has opened a descriptor for appending."""
 
@@ -241,7 +246,7 @@ class _Write(_Builtin):
     @classmethod
     def watch(cls, path: str) -> None:
         if not cls._paths:
-            os.write = cls(os.write)
+            patching.replace("os_write", cls)
         if path not in cls._paths:
             cls._paths.append(path)
 

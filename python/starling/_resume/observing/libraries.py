@@ -1,6 +1,6 @@
 """Wraps the functions of libraries that open files in native code, which Python does not audit.
 
-To observe another library, add its functions to `_FUNCTIONS`. One that opens its files in Python needs no entry.
+To observe another library, add its functions to `OPENERS` in `_dask_compat/patches/journal.py`.
 """
 
 from __future__ import annotations
@@ -13,82 +13,20 @@ import sys
 import types
 from collections.abc import Callable, Iterator
 from importlib.machinery import EXTENSION_SUFFIXES
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from starling._code.importer import variables_of
-from starling._dask_compat import import_hooks, private_members
+from starling._dask_compat import patching, private_members
+from starling._dask_compat.patches import journal as journal_patches
+from starling._dask_compat.patches.journal import FLUSHES, OPENERS, WRITES_FOLDER, ZARR_SETTERS, Opens
 from starling._protocol import main_thread
 from starling._resume.journal.executions import Operation
 from starling._resume.observing import observer, stamps
 from starling._resume.observing.accesses import CONNECTION
 from starling._resume.observing.observer import observing, report_path, resolve, this_thread
 
-_IMMUTABLE_TYPE: Final = 1 << 8
-_WRITES_FOLDER: Final = "folder"
-
-
-class _Opens(NamedTuple):
-    """How a function gets its file."""
-
-    keyword: str
-    position: int = 0
-    mode: str = "r"
-    has_mode: bool = False
-    """True if the next argument, `mode`, may give another."""
-
-
-def _reads(keyword: str, position: int = 0) -> _Opens:
-    return _Opens(keyword, position)
-
-
-def _writes(keyword: str, position: int = 0) -> _Opens:
-    return _Opens(keyword, position, "w")
-
-
-_FUNCTIONS: Final[dict[str, dict[str, _Opens]]] = {
-    "h5py": {"File.__init__": _Opens("name", 1, has_mode=True)},
-    "netCDF4": {"Dataset.__init__": _Opens("filename", 1, has_mode=True), "MFDataset.__init__": _reads("files", 1)},
-    "polars": {
-        **{f"{verb}_{kind}": _reads("source") for verb in ("read", "scan") for kind in ("csv", "ipc", "parquet")},
-        **{f"LazyFrame.sink_{kind}": _writes("path", 1) for kind in ("csv", "ipc", "ndjson", "parquet")},
-        **dict.fromkeys(("read_avro", "read_json", "read_ndjson", "scan_ndjson"), _reads("source")),
-        **{f"DataFrame.write_{it}": _writes("file", 1) for it in ("avro", "csv", "ipc", "json", "ndjson", "parquet")},
-    },
-    "pyarrow": {
-        "OSFile.__init__": _Opens("path", 1, has_mode=True),
-        "RecordBatchFileReader.__init__": _reads("source", 1),
-        "RecordBatchFileWriter.__init__": _writes("sink", 1),
-        "RecordBatchStreamReader.__init__": _reads("source", 1),
-        "RecordBatchStreamWriter.__init__": _writes("sink", 1),
-        "create_memory_map": _writes("path"),
-        "input_stream": _reads("source"),
-        "memory_map": _Opens("path", has_mode=True),
-        "output_stream": _writes("source"),
-    },
-    "pyarrow.csv": {
-        **dict.fromkeys(("open_csv", "read_csv"), _reads("input_file")),
-        "CSVWriter.__init__": _writes("sink", 1),
-        "write_csv": _writes("output_file", 1),
-    },
-    "pyarrow.dataset": {"dataset": _reads("source"), "write_dataset": _Opens("base_dir", 1, _WRITES_FOLDER)},
-    "pyarrow.feather": {"read_table": _reads("source"), "write_feather": _writes("dest", 1)},
-    "pyarrow.fs": {
-        **{f"LocalFileSystem.open_input_{it}": _reads("path", 1) for it in ("file", "stream")},
-        "LocalFileSystem.open_append_stream": _Opens("path", 1, "r+"),
-        "LocalFileSystem.open_output_stream": _writes("path", 1),
-    },
-    "pyarrow.json": dict.fromkeys(("open_json", "read_json"), _reads("input_file")),
-    "pyarrow.orc": {"ORCFile.__init__": _reads("source", 1), "ORCWriter.__init__": _writes("where", 1)},
-    "pyarrow.parquet": {
-        "ParquetDataset.__init__": _reads("path_or_paths", 1),
-        "ParquetFile.__init__": _reads("source", 1),
-        "ParquetWriter.__init__": _writes("where", 1),
-    },
-    "rasterio": {"open": _Opens("fp", has_mode=True)},
-    "tables": {"File.__init__": _Opens("filename", 1, has_mode=True)},
-}
-_UPDATED_FILES: Final = {"h5py": "File", "netCDF4": "Dataset", "numpy": "memmap", "tables": "File"}
-"""The classes that update a file in native code. It is stamped when they flush or close it."""
+_WRAPPED_PACKAGES: Final = frozenset(journal_patches.ROWS[key].package for key in OPENERS)
+_ESSENTIAL_PATCHES: Final = frozenset(key for key, row in journal_patches.ROWS.items() if row.is_essential)
 _WITHOUT_UNSEEN_FILES: Final = frozenset(
     """bottleneck cftime charset_normalizer contourpy crc32c cryptography cytoolz google_crc32c jax jaxlib kiwisolver
     llvmlite lz4 markupsafe matplotlib mmh3 msgpack numba numcodecs numexpr numpy pandas psutil pydantic_core regex rpds
@@ -98,19 +36,30 @@ _WITHOUT_UNSEEN_FILES: Final = frozenset(
 """The packages with native code that open no files of the user, or whose files have a rule in `dask_io`."""
 
 _LOCAL_ZARR_STORES: Final = ("LocalStore", "DirectoryStore")
-_ZARR_SELECTIONS: Final = ("basic", "orthogonal", "coordinate", "mask", "block")
 
 zarr_writing_threads: Final[set[int]] = set()
 """The threads that have written to a Zarr array whose files cannot be observed, since their task began."""
 
 
 def install() -> None:
-    for name in _FUNCTIONS:
-        import_hooks.after_import(name, _wrap_module)
-    for name in _UPDATED_FILES:
-        import_hooks.after_import(name, _wrap_flushes)
-    import_hooks.after_import("xarray.backends.file_manager", _wrap_file_cache)
-    import_hooks.after_import("zarr", _wrap_zarr_setters)
+    is_worker = observer.is_in_worker_process()
+    for key, opens in OPENERS.items():
+        is_method = "." in key.partition(":")[2]
+        # A script may hold the original function or class, which could no longer be pickled by its name.
+        if is_method or is_worker:
+            patching.replace(key, functools.partial(_observed, opens=opens), may_subclass=is_worker)
+    for key in FLUSHES:
+        patching.replace(key, _stamping)
+    patching.replace("xarray_file_cache", _observed_file_cache)
+    for key in ZARR_SETTERS:
+        patching.replace(key, _observed_setter)
+
+
+def refuse_changed_libraries() -> None:
+    """Raises `VersionMismatch` if this process has imported a library whose accesses a journal would miss."""
+    if patching.skipped:
+        keys = [key for key in list(patching.skipped) if key in _ESSENTIAL_PATCHES]
+        patching.refuse_without(keys, "this job could not be resumed safely", "run it without a journal")
 
 
 def find_unobserved_packages(module_names: set[str]) -> Iterator[str]:
@@ -120,45 +69,11 @@ def find_unobserved_packages(module_names: set[str]) -> Iterator[str]:
         if isinstance(path, str) and "-packages/" in path and path.endswith(tuple(EXTENSION_SUFFIXES)):
             package = path.rpartition("-packages/")[2].partition("/")[0].partition(".")[0]
             is_helper = package.endswith(("__mypyc", "_cffi_backend")) or package.startswith("_polars")
-            is_wrapped = package in ("h5py", "tables") or (package in _FUNCTIONS and observer.is_in_worker_process())
+            is_wrapped = package in ("h5py", "tables") or (
+                package in _WRAPPED_PACKAGES and observer.is_in_worker_process()
+            )
             if not (is_wrapped or package in _WITHOUT_UNSEEN_FILES or is_helper):
                 yield package
-
-
-@functools.cache
-def _wrap_module(module: types.ModuleType) -> None:
-    for name, opens in _FUNCTIONS[module.__name__].items():
-        owner_name, _, method = name.partition(".")
-        owner: Any = getattr(module, owner_name, None)
-        # Another version may lack it.
-        if owner is None or (method and not hasattr(owner, method)):
-            continue
-        if method and not owner.__flags__ & _IMMUTABLE_TYPE:
-            setattr(owner, method, _observed(getattr(owner, method), opens))
-        elif not observer.is_in_worker_process():
-            # The script may hold the original, which could no longer be pickled by its name.
-            continue
-        elif method:
-            setattr(module, owner_name, subclass := _make_subclass(owner, module))
-            if owner.__module__.startswith("netCDF4."):
-                # Tasks find it there. PyArrow's native modules import each other's classes by such names.
-                setattr(sys.modules[owner.__module__], owner_name, subclass)
-            _wrap_method(subclass, method, opens)
-        else:
-            wrapper = _observed(owner, opens)
-            for holder in filter(None, (module, sys.modules.get(owner.__module__))):
-                if getattr(holder, owner_name, None) is owner:
-                    setattr(holder, owner_name, wrapper)
-
-
-@functools.cache
-def _wrap_flushes(module: types.ModuleType) -> None:
-    cls = getattr(module, _UPDATED_FILES[module.__name__], None)
-    if cls is None or cls.__flags__ & _IMMUTABLE_TYPE:
-        return
-    for name in ("close", "flush", "sync"):
-        if hasattr(cls, name):
-            setattr(cls, name, _stamping(getattr(cls, name)))
 
 
 def _stamping(method: Callable[..., Any]) -> Callable[..., Any]:
@@ -173,29 +88,7 @@ def _stamping(method: Callable[..., Any]) -> Callable[..., Any]:
     return wrapper
 
 
-def _wrap_method(cls: Any, name: str, opens: _Opens) -> None:
-    """A native class may open its file in `__new__`."""
-    name = "__new__" if name == "__init__" else name
-    wrapper = _observed(getattr(cls, name), opens)
-    setattr(cls, name, staticmethod(wrapper) if name == "__new__" else wrapper)
-
-
-def _make_subclass(native: type, module: types.ModuleType) -> type:
-    """The methods of a native class cannot be replaced. This class counts its instances and subclasses as its own."""
-
-    class StandIn(type):
-        def __instancecheck__(cls, instance: Any) -> bool:
-            return isinstance(instance, native) if cls is subclass else super().__instancecheck__(instance)
-
-        def __subclasscheck__(cls, other: type) -> bool:
-            return issubclass(other, native) if cls is subclass else super().__subclasscheck__(other)
-
-    members = {"__slots__": (), "__module__": module.__name__, "__doc__": native.__doc__}
-    subclass: type = StandIn(native.__name__, (native,), members)
-    return subclass
-
-
-def _observed(function: Callable[..., Any], opens: _Opens) -> Callable[..., Any]:
+def _observed(function: Callable[..., Any], opens: Opens) -> Callable[..., Any]:
     @functools.wraps(function)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
         source = args[opens.position] if len(args) > opens.position else kwargs.get(opens.keyword)
@@ -224,7 +117,7 @@ def _report(frame: types.FrameType, source: Any, mode: str) -> None:
             observer.report(frame, "escape", CONNECTION)
         elif (path := resolve(os.path.expanduser(name))) is None:
             continue
-        elif mode == _WRITES_FOLDER:
+        elif mode == WRITES_FOLDER:
             observer.report(frame, "refuse", "writes a dataset with PyArrow, whose files are unknown")
         elif not mode.startswith("r") or "+" in mode:
             report_path(frame, "write", path, Operation.WRITE if mode[0] in "wx" else Operation.UPDATE)
@@ -242,26 +135,15 @@ def _report_pattern(frame: types.FrameType, pattern: str) -> None:
     _report(frame, glob.glob(os.path.join(glob.escape(folder), name)), "r")
 
 
-@functools.cache
-def _wrap_file_cache(module: types.ModuleType) -> None:
+def _observed_file_cache(acquire: Callable[..., Any]) -> Callable[..., Any]:
     """xarray keeps files open for later tasks."""
-    manager = module.CachingFileManager
-    if (acquire := getattr(manager, "_acquire_with_cache_info", None)) is None:
-        return
 
     @functools.wraps(acquire)
     def acquire_observed(self: Any, *args: Any, **kwargs: Any) -> Any:
         observing(_report, private_members.read_only_file_of(self), "r")
         return acquire(self, *args, **kwargs)
 
-    manager._acquire_with_cache_info = acquire_observed
-
-
-@functools.cache
-def _wrap_zarr_setters(zarr: types.ModuleType) -> None:
-    for name in (f"set_{kind}_selection" for kind in _ZARR_SELECTIONS):
-        if hasattr(array := getattr(zarr, "Array", None), name):
-            setattr(array, name, _observed_setter(getattr(array, name)))
+    return acquire_observed
 
 
 def _observed_setter(setter: Callable[..., Any]) -> Callable[..., Any]:

@@ -18,7 +18,7 @@ import types
 from collections.abc import Callable
 from typing import Any, Final
 
-from starling._dask_compat import import_hooks
+from starling._dask_compat import patching
 from starling._resume.observing import observer
 from starling._resume.observing.observer import observing, resolve
 
@@ -41,22 +41,16 @@ traced_paths: Final[set[str]] = set()
 
 
 def install() -> None:
-    import_hooks.after_import("sqlite3", _wrap_connect)
+    patching.replace("sqlite_connect", Connect)
+    # Pickles name the built-in function by this module. A script may have imported that, and must be able to send it.
+    if observer.is_in_worker_process():
+        patching.replace("sqlite_native_connect", lambda _: sys.modules["sqlite3"].connect)
 
 
 def path_of(name: Any) -> str | None:
     """Takes the first argument of `connect`. `None` for a database without a file."""
     name = os.fsdecode(name).removeprefix("file:").partition("?")[0]
     return None if name in ("", ":memory:") else resolve(name)
-
-
-@functools.cache
-def _wrap_connect(module: Any) -> None:
-    module.connect = module.dbapi2.connect = Connect(module.connect)
-    # Pickles name the built-in function by this module. A script may have imported that, and must be able to send it.
-    if observer.is_in_worker_process():
-        native: Any = sys.modules["_sqlite3"]
-        native.connect = module.connect
 
 
 class Connect:

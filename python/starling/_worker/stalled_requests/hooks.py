@@ -4,13 +4,13 @@ are."""
 from __future__ import annotations
 
 import functools
-import inspect
+import pkgutil
 import sys
-import types
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, NamedTuple
 
-from starling._dask_compat import import_hooks
+from starling._dask_compat import patching
+from starling._dask_compat.patches import PATCHES
 
 _Read = Callable[..., Coroutine[Any, Any, object]]
 
@@ -18,27 +18,24 @@ _Read = Callable[..., Coroutine[Any, Any, object]]
 class _Target(NamedTuple):
     """Its first argument is a file system, a store, or a file."""
 
-    module: str
-    owner: str | None
-    """The name of its class."""
-    name: str
+    key: str
+    """That of its patch."""
     blocking_name: str | None = None
-    """For a method of a file: the one that fsspec has derived from it."""
+    """For a method of a file: the key of the one that fsspec has derived from it."""
 
 
-_HTTP: Final = "fsspec.implementations.http"
 TARGETS: Final = (
-    _Target(_HTTP, "HTTPFileSystem", "_cat_file"),
-    _Target(_HTTP, "HTTPFileSystem", "_exists"),
-    _Target(_HTTP, "HTTPFileSystem", "_info"),
-    _Target(_HTTP, "HTTPFile", "async_fetch_all", "_fetch_all"),
-    _Target(_HTTP, "HTTPFile", "async_fetch_range", "_fetch_range"),
-    _Target("s3fs.core", "S3FileSystem", "_cat_file"),
-    _Target("s3fs.core", "S3FileSystem", "_info"),
-    _Target("s3fs.core", None, "_inner_fetch"),
-    _Target("zarr.storage", "FsspecStore", "get"),
-    _Target("zarr.storage", "ObjectStore", "get"),
-    _Target("icechunk.store", "IcechunkStore", "get"),
+    _Target("http_read"),
+    _Target("http_exists"),
+    _Target("http_info"),
+    _Target("http_file_all", "http_file_all_blocking"),
+    _Target("http_file_range", "http_file_range_blocking"),
+    _Target("s3_read"),
+    _Target("s3_info"),
+    _Target("s3_file_range"),
+    _Target("zarr_fsspec_read"),
+    _Target("zarr_obstore_read"),
+    _Target("icechunk_read"),
 )
 
 
@@ -46,19 +43,15 @@ TARGETS: Final = (
 def install() -> None:
     """For a worker process."""
     for target in TARGETS:
-        import_hooks.optimize_after_import(target.module, functools.partial(_wrap, target))
+        decorators: dict[str, patching.Decorator] = {target.key: functools.partial(_with_hedging, target=target)}
+        if target.blocking_name is not None:
+            decorators[target.blocking_name] = functools.partial(_derive_blocking, target)
+        patching.replace_together(decorators)
 
 
-def _wrap(target: _Target, module: types.ModuleType) -> None:
-    owner = module if target.owner is None else getattr(module, target.owner, None)
-    original = getattr(owner, target.name, None)
-    # With a release that lacks it, a stalled request waits for the library's own timeout.
-    if not inspect.iscoroutinefunction(original):
-        return
-    wrapper = _with_hedging(original, target)
-    setattr(owner, target.name, wrapper)
-    if target.blocking_name is not None:
-        setattr(owner, target.blocking_name, sys.modules["fsspec.asyn"].sync_wrapper(wrapper))
+def _derive_blocking(target: _Target, _original: object) -> object:
+    patched_coroutine = pkgutil.resolve_name(PATCHES[target.key].target)
+    return sys.modules["fsspec.asyn"].sync_wrapper(patched_coroutine)
 
 
 def _with_hedging(original: _Read, target: _Target) -> _Read:

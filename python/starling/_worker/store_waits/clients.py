@@ -3,38 +3,24 @@
 from __future__ import annotations
 
 import functools
-import inspect
 import threading
-import types
 from collections.abc import Callable, Coroutine, Sized
 from typing import Any, TypeAlias
 
 from starling._core import task_context
-from starling._dask_compat import import_hooks
+from starling._dask_compat import patching
 
 _Method: TypeAlias = Callable[..., Any]
 _AsyncMethod: TypeAlias = Callable[..., Coroutine[Any, Any, object]]
 
 
 def install() -> None:
-    import_hooks.optimize_after_import("fsspec.spec", _share_file_systems)
-    wrappers: list[tuple[str, str, str, Callable[[_Method], _Method]]] = [
-        ("aiohttp", "ClientResponse", "start", _reporting_status),
-        ("s3fs.core", "S3FileSystem", "_prepare_config_kwargs", _with_larger_pool),
-        ("s3fs.core", "S3FileSystem", "_cat_file", _without_size_request),
-        ("zarr.storage", "FsspecStore", "set", _limited_upload),
-        ("zarr.storage", "ObjectStore", "set", _limited_upload),
-        ("icechunk.store", "IcechunkStore", "set", _limited_upload),
-    ]
-    for module, owner, name, wrap in wrappers:
-        import_hooks.optimize_after_import(module, functools.partial(_wrap_method, owner, name, wrap))
-
-
-def _wrap_method(owner: str, name: str, wrap: Callable[[_Method], _Method], module: types.ModuleType) -> None:
-    cls = getattr(module, owner, None)
-    original = getattr(cls, name, None)
-    if original is not None:
-        setattr(cls, name, wrap(original))
+    patching.replace("fsspec_threads", lambda _: _ThreadingForFsspec())
+    patching.replace("http_status", _reporting_status)
+    patching.replace("s3_pool", _with_larger_pool)
+    patching.replace("s3_size_request", _without_size_request)
+    for key in ("zarr_fsspec_upload", "zarr_obstore_upload", "icechunk_upload"):
+        patching.replace(key, _limited_upload)
 
 
 class _ThreadingForFsspec:
@@ -49,10 +35,6 @@ class _ThreadingForFsspec:
         if slot is None or slot.turns is None or slot.turns.current() is None:
             return threading.get_ident()
         return threading.main_thread().ident
-
-
-def _share_file_systems(module: types.ModuleType) -> None:
-    vars(module)["threading"] = _ThreadingForFsspec()
 
 
 def _reporting_status(original: _AsyncMethod) -> _AsyncMethod:
@@ -80,8 +62,6 @@ def _with_larger_pool(original: _Method) -> _Method:
 
 def _without_size_request(original: _AsyncMethod) -> _AsyncMethod:
     """s3fs first asks for the size of an object, to download one of over 50 MB in parts."""
-    if "max_concurrency" not in inspect.signature(original).parameters:
-        return original
 
     @functools.wraps(original)
     async def read(file_system: object, *args: object, **kwargs: object) -> object:

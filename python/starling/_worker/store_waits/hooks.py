@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import functools
-import types
 from collections.abc import Callable
 
 from starling._core import task_context
-from starling._dask_compat import import_hooks, patching
+from starling._dask_compat import patching
 from starling._dask_compat.known_functions import file_functions
+from starling._dask_compat.patches.stores import STORE_CALLS
 from starling._dask_compat.remote_access import RemoteFunction
 from starling._protocol import main_thread
 from starling._worker.store_waits import clients, raster_options, shared_stores
@@ -16,19 +16,13 @@ from starling._worker.store_waits import clients, raster_options, shared_stores
 
 @functools.cache
 def install() -> None:
-    for target in file_functions.STORE_CALLS:
-        import_hooks.optimize_after_import(target.module, functools.partial(_wrap, target))
+    targets = {f"{target.module}:{target.path}": target for target in file_functions.STORE_CALLS}
+    for key, row in STORE_CALLS.items():
+        target = targets[row.target]
+        patching.attach(key, functools.partial(_write_file if target.writes_file else _call, target))
     clients.install()
     shared_stores.install()
     raster_options.install()
-
-
-def _wrap(target: RemoteFunction, module: types.ModuleType) -> None:
-    function = target.find(module)
-    # With a release that lacks it, its tasks keep their slots.
-    if function is not None:
-        # Rules and records know a function by its identity.
-        patching.replace_code(function, functools.partial(_write_file if target.writes_file else _call, target))
 
 
 def _write_file(target: RemoteFunction, original: Callable[..., object], /, *args: object, **kwargs: object) -> object:

@@ -20,6 +20,7 @@ from starling._dask_compat import import_hooks, patching, private_members
 from starling._protocol import main_thread
 
 _PROBE_OPTION: Final = "STARLING_PROBE"
+_FUNCTION_PATCHES: Final = ("raster_enter", "raster_exit", "raster_define", "raster_set", "raster_delete")
 
 left_open: Final[dict[int, dict[str, object]]] = {}
 """The options of the main thread's `Env`, under the thread of the task that has last changed them, until that ends."""
@@ -47,7 +48,7 @@ _OTHER_THREAD: Final = object()
 
 
 def install() -> None:
-    import_hooks.after_import("rasterio.env", _wrap_environment)
+    import_hooks.after_import("rasterio", _wrap_environment)
 
 
 def are_confined() -> bool:
@@ -85,26 +86,18 @@ def _read_for_process(name: str) -> object:
 
 
 @functools.cache
-def _wrap_environment(module: types.ModuleType) -> None:
+def _wrap_environment(_package: types.ModuleType) -> None:
     global _is_installed
-    library: Any = sys.modules.get("rasterio._env")
-    try:
-        functions = module.Env.__enter__, module.Env.__exit__, module.defenv, module.setenv, module.delenv
-        if library.threading is not threading or not hasattr(module.local, "_env"):
-            return
-        library.threading = _threading
-        library.del_gdal_config(_PROBE_OPTION)
-    except AttributeError:
+    if not patching.can_apply(("raster_threads", *_FUNCTION_PATCHES)):
         return
-    if not _threading.was_asked or not all(map(_can_replace, functions)):
+    patching.replace("raster_threads", lambda _: _threading)
+    # Only a call shows whether the native code uses that name.
+    sys.modules["rasterio._env"].del_gdal_config(_PROBE_OPTION)
+    if not _threading.was_asked:
+        patching.skip("raster_threads", "no longer uses rasterio._env.threading")
         return
-    for function in functions:
-        patching.replace_code(function, _change_options)
+    patching.attach_all(dict.fromkeys(_FUNCTION_PATCHES, _change_options))
     _is_installed = True
-
-
-def _can_replace(function: object) -> bool:
-    return isinstance(function, types.FunctionType) and function.__closure__ is None
 
 
 def _change_options(original: Callable[..., object], /, *args: object, **kwargs: object) -> object:

@@ -12,13 +12,18 @@ import functools
 import os
 import sys
 import threading
-import types
 from collections.abc import Callable, Hashable
 from typing import Any, Final
 
-from starling._dask_compat import import_hooks
+from starling._dask_compat import patching
 
-_OBSTORE_CLASSES: Final = ("AzureStore", "GCSStore", "HTTPStore", "S3Store")
+_OBSTORE_CLASSES: Final = {
+    "shared_azure_store": "AzureStore",
+    "shared_gcs_store": "GCSStore",
+    "shared_http_store": "HTTPStore",
+    "shared_s3_store": "S3Store",
+}
+"""By the keys of their patches."""
 _PLAIN_TYPES: Final = (bool, bytes, datetime.timedelta, float, int, str, type(None))
 _UNPICKLING_MODULES: Final = ("starling._protocol.", "zarr.storage._obstore")
 _STORES_MAX: Final = 16
@@ -29,20 +34,16 @@ _stores: Final[dict[Hashable, object]] = {}
 
 
 def install() -> None:
-    import_hooks.optimize_after_import("obstore.store", _share_obstores)
-    import_hooks.optimize_after_import("icechunk.store", _share_icechunk_stores)
+    for key, name in _OBSTORE_CLASSES.items():
+        patching.replace(key, functools.partial(_sharing_constructor, name))
+    patching.replace("shared_icechunk_store", _sharing_icechunk_stores)
 
 
-def _share_obstores(module: types.ModuleType) -> None:
-    for name in _OBSTORE_CLASSES:
-        store_class = getattr(module, name, None)
-        # In early releases these are native classes, which cannot be changed.
-        if store_class is not None and "__new__" not in vars(store_class):
-            store_class.__new__ = staticmethod(_sharing_constructor(store_class))
-
-
-def _sharing_constructor(store_class: type) -> Callable[..., object]:
-    original: Callable[..., object] = store_class.__new__
+def _sharing_constructor(class_name: str, original: Callable[..., object]) -> Callable[..., object]:
+    store_class = getattr(sys.modules["obstore.store"], class_name)
+    # In early releases these are native classes, whose instances have no attributes.
+    if "__new__" in vars(store_class):
+        return original
 
     def construct(cls: type, /, *args: object, **kwargs: object) -> object:
         is_unpickled = str(sys._getframe(1).f_globals.get("__name__")).startswith(_UNPICKLING_MODULES)
@@ -67,11 +68,7 @@ def _is_plain(option: object) -> bool:
     return type(option) in _PLAIN_TYPES
 
 
-def _share_icechunk_stores(module: types.ModuleType) -> None:
-    original = getattr(module.IcechunkStore, "__setstate__", None)
-    if original is None:
-        return
-
+def _sharing_icechunk_stores(original: Callable[..., None]) -> Callable[..., None]:
     @functools.wraps(original)
     def set_state(store: Any, state: dict[str, object]) -> None:
         encoded = state.get("_store") if type(state) is dict else None
@@ -90,7 +87,7 @@ def _share_icechunk_stores(module: types.ModuleType) -> None:
             if store._store.session.read_only:
                 _keep(key, store._store)
 
-    module.IcechunkStore.__setstate__ = set_state
+    return set_state
 
 
 def _key_of(definition: Hashable) -> Hashable:

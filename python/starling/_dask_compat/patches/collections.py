@@ -1,46 +1,14 @@
-"""The registry of all monkey patches that Starling applies to other packages and to the interpreter.
+"""The patches of the collections of Dask and xarray.
 
 The comment above each group says why a pass over the graph cannot do its job.
 """
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final
 
+from starling._dask_compat.patches.row import Patch
 from starling._dask_compat.releases import Version
-
-
-class Patch(NamedTuple):
-    target: str
-    """The patched object, as `module:member`."""
-    reason: str
-    if_missing: str = ""
-    """What a user loses with a release that lacks the target."""
-    parameters: str | None = None
-    """The expected leading parameters of the target. Those after `...` may be in any position."""
-    since: Version = ()
-    """The first release of the target's package that needs the patch."""
-    before: Version | None = None
-    """The first release that no longer needs it."""
-    caller: str | None = None
-    """A function that must refer to the target, since the patch has no effect otherwise."""
-    is_essential: bool = False
-    """True if results would be wrong without the patch. `if_missing` then names the operations that are refused."""
-    guards: tuple[str, ...] = ()
-    """For a guard, which rejects an unsafe operation: it is applied only if one of these patches cannot be."""
-    in_place: bool = False
-    """True for a public function, which programs may have imported by name. Its code is replaced."""
-    applied_by: str | None = None
-    """The Starling component that applies this patch itself, without `patching.attach`."""
-
-    @property
-    def name(self) -> str:
-        return self.target.replace(":", ".")
-
-    @property
-    def package(self) -> str:
-        return self.name.partition(".")[0]
-
 
 _FRAMES: Final = "dask.dataframe.dask_expr"
 _NO_ENGINE: Final = "`compute` runs data frames as Python tasks, and not on the SQL engine"
@@ -60,10 +28,6 @@ _LOST_PERSISTED: Final = "a delayed call fails unless the program keeps the pers
 _NO_NETCDF: Final = "writing chunked data to netCDF on a cluster is refused"
 _NO_SCIPY: Final = "xarray refuses to write chunked data with the engine `scipy`"
 _UNGUARDED: Final = "it writes without a cluster-wide lock, which may corrupt the file"
-_REPEATS_WRITE: Final = "lets a resumed job keep the finished files, and append at the same place"
-_GUARDS_APPEND: Final = "keeps a resumed job from appending twice"
-_APPENDS_TWICE: Final = "a resumed job writes everything again, and may append twice"
-_TO_ZARR_PARAMETERS: Final = "dataset, ..., store, mode, group, append_dim, region, storage_options"
 _NETCDF_LOCKS: Final = ("xarray_scheduler", "xarray_scheduler_private", "xarray_lock_maker")
 
 
@@ -77,7 +41,7 @@ def _shared_meta(cls: str) -> Patch:
     return Patch(f"{_FRAMES}.{cls}._meta.func", reason, "Dask's optimizer is slower", "self", since=(2025, 4))
 
 
-PATCHES: Final[dict[str, Patch]] = {
+ROWS: Final[dict[str, Patch]] = {
     # Dask's choice of a scheduler decides whether a graph reaches the client at all.
     "named_schedulers": Patch(
         "dask.base:named_schedulers", "adds the scheduler `starling`", "`scheduler='starling'` is unknown to Dask"
@@ -122,8 +86,17 @@ PATCHES: Final[dict[str, Patch]] = {
     "memory_store": Patch(
         "dask.array.core:to_zarr",
         "refuses a store in the client's memory",
-        "a write to a Zarr store in the client's memory is lost without an error",
+        "`to_zarr` into the client's memory is refused while a cluster is the scheduler, also with `compute=False`",
         "arr, url, ..., compute",
+        is_essential=True,
+        in_place=True,
+    ),
+    "memory_store_guard": Patch(
+        "dask.array:to_zarr",
+        "refuses a store in the client's memory, in any position",
+        "a write to a Zarr store in the client's memory is lost without an error",
+        "...",
+        guards=("memory_store",),
         in_place=True,
     ),
     # This time is spent before there is a graph.
@@ -323,7 +296,8 @@ PATCHES: Final[dict[str, Patch]] = {
         "dask.bag.core:map_chunk",
         "maps the items of a bag by the built-in iterator",
         "`map` of a bag is slower",
-        applied_by="bag_maps",
+        "f, iters, iter_kwarg_keys, kwargs",
+        only_here=True,
     ),
     # Files are written under cluster-wide locks. A writer chooses its lock, and opens its file, before it has a graph.
     "dask_lock": Patch(
@@ -418,127 +392,20 @@ PATCHES: Final[dict[str, Patch]] = {
         "dataset, ..., compute",
         before=(2025, 9, 1),
     ),
-    # A resumed job repeats its writes. A writer deletes or resizes its target before it has a graph, and only the task
-    # knows the files of a partitioned write.
-    "array_to_zarr": Patch(
-        "dask.array.core:to_zarr",
-        _REPEATS_WRITE,
-        "a resumed job writes the whole array again",
-        "arr, url, ..., component, storage_options, region",
-        in_place=True,
-    ),
-    "xarray_to_zarr": Patch(
-        "xarray.backends.writers:to_zarr", _REPEATS_WRITE, _APPENDS_TWICE, _TO_ZARR_PARAMETERS, since=(2025, 9, 1)
-    ),
-    "xarray_api_to_zarr": Patch(
-        "xarray.backends.api:to_zarr", _REPEATS_WRITE, _APPENDS_TWICE, _TO_ZARR_PARAMETERS, before=(2025, 9, 1)
-    ),
-    "to_parquet": Patch(
-        f"{_FRAMES}.io.parquet:to_parquet",
-        _REPEATS_WRITE,
-        _APPENDS_TWICE,
-        "df, path, ..., append, overwrite, compute, compute_kwargs, filesystem, storage_options, write_metadata_file",
-        in_place=True,
-    ),
-    "partitioned_write": Patch(
-        "dask.dataframe.io.parquet.arrow:_write_partitioned",
-        "notes the files of each task for a resumed job",
-        "a resumed job writes all files of `to_parquet(partition_on=...)` again",
-        "table, df, root_path, filename, partition_cols, fs, ...",
-    ),
-    "to_csv": Patch(
-        "dask.dataframe.io.csv:to_csv",
-        _GUARDS_APPEND,
-        _APPENDS_TWICE,
-        "df, filename, ..., single_file, mode, name_function, compute, storage_options",
-        in_place=True,
-    ),
-    "to_hdf": Patch(
-        "dask.dataframe.io.hdf:to_hdf",
-        _GUARDS_APPEND,
-        _APPENDS_TWICE,
-        "df, path, key, ..., mode, append, compute",
-        in_place=True,
-    ),
-    "to_sql": Patch(
-        "dask.dataframe.io.sql:to_sql",
-        _GUARDS_APPEND,
-        _APPENDS_TWICE,
-        "df, name, uri, ..., schema, if_exists, compute, engine_kwargs",
-        in_place=True,
-    ),
-    # These concern no graph, and are not wrappers of Dask's or xarray's functions.
-    "settings": Patch(
-        "dask.config:config",
-        "sets the scheduler, the methods of shuffles and rechunks, and the hidden frames",
-        applied_by="dask_config",
-    ),
-    "task_ref": Patch(
-        "dask._task_spec:TaskRef",
-        "is the `__class__` of a future, so that Dask finds futures in graphs",
-        "collections use Dask's own schedulers",
-        applied_by="Future",
-    ),
-    "property_locks": Patch(
-        "functools:cached_property",
-        "has no lock in Dask's expressions before Python 3.12, so that a thread can submit what another waits for",
-        applied_by="property_locks",
-    ),
-    "source_recorder": Patch("sys:meta_path", "records the user's modules as they are imported", applied_by="_code"),
-    "observer": Patch(
-        "builtins:open",
-        "reports the files that a job with a journal touches, also through libraries such as Zarr",
-        applied_by="_resume",
-    ),
+    # The package dask-array chooses its method while it lowers an expression.
     "dask_array_rechunk": Patch(
-        "sys:meta_path", "replaces the method `p2p` in the package dask-array", applied_by="_shuffle"
+        "dask_array._rechunk:Rechunk._lower",
+        "replaces the method `p2p`",
+        _NO_P2P,
+        "self",
+        uses=("dask_array._rechunk:P2PRechunk", "dask_array._rechunk:TasksRechunk"),
     ),
-    "held_files": Patch("sys:meta_path", "keeps workers on the file that xarray has opened", applied_by="held_files"),
-    "numbagg_compiler": Patch("sys:meta_path", "keeps numbagg's compiled code", applied_by="numbagg_compiler"),
-    "stalled_requests": Patch(
-        "sys:meta_path", "repeats a worker's stalled reads through fsspec and Zarr", applied_by="stalled_requests"
-    ),
-    "store_waits": Patch(
-        "sys:meta_path", "frees a slot during Dask's remote reads and writes, and limits them", applied_by="store_waits"
-    ),
-    "remote_netcdf": Patch("sys:meta_path", "opens an unpickled netCDF4 file on first use", applied_by="remote_netcdf"),
-    "import_finder": Patch("sys:meta_path", "applies patches when a package is imported", applied_by="import_hooks"),
-    "stand_in": Patch(
-        "sys:modules",
-        "has `distributed` and `dask_jobqueue` after `as_distributed()` and in workers; a missing name of these reads "
-        "its caller's bytecode to choose the exception",
-        applied_by="_distributed",
-    ),
-    "platform_imports": Patch(
-        "builtins:__import__",
-        "gives the real `distributed` only to packages such as `dask_gateway`, once one is imported after "
-        "`as_distributed()`; their `get_client` returns Starling's",
-        applied_by="_distributed",
-    ),
-    "closing_dask_clients": Patch(
-        "sys:meta_path",
-        "keeps a closing client of `distributed` from resetting the scheduler",
-        applied_by="dask_clients",
-    ),
-    "mpi_close_signal": Patch(
-        "sys:modules", "has a `send_close_signal` in `dask_mpi` that repeats its request", applied_by="_distributed"
-    ),
-    "pickle_names": Patch("sys:modules", "has the module names that pickles use", applied_by="_pickle_names"),
-    "main_module": Patch("sys:modules", "has the program's script as `__main__` in workers", applied_by="_worker"),
-    "exit_handlers": Patch(
-        "atexit:register", "omits the script's own handlers while a worker imports it", applied_by="_worker"
-    ),
-    "pool_pickler": Patch(
-        "multiprocessing.reduction:ForkingPickler",
-        "gets a `reducer_override` in workers, which sends the program's functions to pools by value",
-        applied_by="_worker",
-    ),
-    "thread_start": Patch(
-        "threading:Thread.start",
-        "tracks the threads that tasks start, while a cluster with `processes=False` is open",
-        applied_by="_worker",
-    ),
-    "numpy_allocator": Patch(
-        "numpy:ndarray", "allocates large arrays in shared memory in workers", applied_by="_worker"
+    # A kernel is compiled inside a task, or while Dask infers its dtype.
+    "numbagg_compiler": Patch(
+        "numbagg.decorators:numba",
+        "keeps numbagg's compiled code between runs",
+        "each process compiles numbagg's kernels again",
+        uses=("numbagg.decorators:numba.guvectorize",),
+        only_here=True,
     ),
 }
