@@ -39,6 +39,8 @@ class RemoteAccess(NamedTuple):
     netcdf_manager: object = None
     final_data: object = None
     """The array or frame of a write, unless its task goes on to compute with other values."""
+    path: object = None
+    """That of a file. It tells the host of a web server."""
 
 
 class RemoteFunction(NamedTuple):
@@ -104,12 +106,12 @@ def describe_read_block(a: Any, b: object, asarray: bool = True, lock: object = 
         nbytes = max(_selected_bytes(a, b), math.prod(backend.chunks) * backend.dtype.itemsize)
         return RemoteAccess(backend.store, nbytes, array=array_at(backend.store, backend.path))
     if name == "rioxarray.RasterioArrayWrapper" and _is_remote_raster(backend):
-        return RemoteAccess(GDAL, _selected_bytes(a, b))
+        return RemoteAccess(GDAL, _selected_bytes(a, b), path=read_only_file_of(backend.manager))
     if name == "xarray.H5NetCDFArrayWrapper" and class_name(backend.datastore.lock).startswith("xarray."):
         manager = backend.datastore._manager
         file = remote_netcdf.file_of(manager)
         if file is not None:
-            return RemoteAccess(file.fs, _selected_bytes(a, b), netcdf_manager=manager)
+            return RemoteAccess(file.fs, _selected_bytes(a, b), netcdf_manager=manager, path=file.path)
     return None
 
 
@@ -167,12 +169,12 @@ def describe_read_bytes(lazy_file: Any, off: int, bs: int | None, delimiter: obj
         return None
     # A file that is read in blocks also reads ahead.
     read_ahead = getattr(lazy_file.fs, "default_block_size", 0) if off else 0
-    return RemoteAccess(lazy_file.fs, bs or 0, pending_bytes=(bs or 0) + read_ahead)
+    return RemoteAccess(lazy_file.fs, bs or 0, pending_bytes=(bs or 0) + read_ahead, path=lazy_file.path)
 
 
 def describe_read_parquet(engine: type, path: object, fs: object, *_: object, **options: object) -> RemoteAccess | None:
     if engine.__module__.startswith("dask.") and is_remote(fs) and _is_plain(options):
-        return RemoteAccess(fs)
+        return RemoteAccess(fs, path=getattr(path, "path", path))
     return None
 
 
@@ -218,7 +220,7 @@ def describe_read_scenes(
     urls: list[str] = []
     for readers in scenes:
         urls.extend(reader._src.uri for reader in readers)
-    return RemoteAccess(GDAL) if urls and all(map(_GDAL_URL.match, urls)) else None
+    return RemoteAccess(GDAL, path=urls[0]) if urls and all(map(_GDAL_URL.match, urls)) else None
 
 
 def _is_plain(option: object) -> bool:

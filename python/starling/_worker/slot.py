@@ -75,6 +75,7 @@ _SLOT_FRAME_KINDS: Final = (wire.HELLO, wire.CANCEL, wire.INPUT, wire.INPUTS, wi
 """The frame kinds addressed to the slot itself, rather than to a client inside it."""
 _OPEN_INPUTS_MAX: Final = 32
 """The number of a task's inputs that may keep a descriptor open until they are loaded."""
+_QUERY_SECONDS: Final = 5.0
 
 
 on_behalf_of: Final[contextvars.ContextVar[int]] = contextvars.ContextVar("on_behalf_of")
@@ -322,6 +323,14 @@ class Slot:
                 self._lender = main_thread.router = Lender(self._threads, _exit_child)
             assert self._threads is not None
             self._threads.reserve_main_thread()
+
+    def count_workers(self) -> int | None:
+        """Asks the cluster, from any thread. `None` if this process has no session, or gets no answer."""
+        if self._session is None:
+            return None
+        with contextlib.suppress(errors.StarlingError, TimeoutError), task_context.ignoring_client_use():
+            return len(self._session.rpc_in_slot("workers", _QUERY_SECONDS))
+        return None
 
     def _report_store_wait(self, kind: int, task: int) -> None:
         self._connection.post(kind, task, flags=wire.FOR_STORE | wire.SECEDES | wire.NOT_FOR_TASKS)

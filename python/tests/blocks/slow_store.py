@@ -3,6 +3,8 @@
 import contextlib
 import os
 import re
+import socket
+import struct
 import threading
 import time
 import uuid
@@ -12,6 +14,9 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 from xml.sax.saxutils import escape
 
 CREDENTIAL = "not-a-secret"
+CLOSE, RESET = "close", "reset"
+"""The ways to end a connection without a response."""
+_PIECE_BYTES = 8192
 
 
 class Request(NamedTuple):
@@ -33,8 +38,13 @@ class SlowStore(ThreadingHTTPServer):
         self.latency_seconds = latency_seconds
         self.bytes_per_second = bytes_per_second
         """For each connection."""
+        self.link_bytes_per_second = None
+        """For all responses together."""
         self.intercept = lambda request: None
-        """May block, or return the status of a refusal."""
+        """May block, or return the status of a refusal, `CLOSE` or `RESET`."""
+        self.refusal_headers = {}
+        self.sending = 0
+        self.most_sending = 0
         self.requests = []
         self.sent_bytes = 0
         self.in_flight = 0
@@ -69,7 +79,9 @@ class _Handler(BaseHTTPRequestHandler):
         file = self.server.folder / path
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         refusal = self._wait(path, len(body))
-        if refusal:
+        if refusal in (CLOSE, RESET):
+            self._drop(refusal)
+        elif refusal:
             self._fail(refusal, "SlowDown" if refusal == 503 else "AccessDenied")
         elif self.command == "PUT":
             self._store(file, body)
@@ -97,6 +109,12 @@ class _Handler(BaseHTTPRequestHandler):
         with server.lock:
             server.in_flight -= 1
         return refusal
+
+    def _drop(self, way):
+        self.close_connection = True
+        if way == RESET:
+            self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            self.connection.close()
 
     def _store(self, file, body):
         if not file.is_dir():
@@ -135,10 +153,28 @@ class _Handler(BaseHTTPRequestHandler):
                 self.server.sent_bytes += len(part)
             time.sleep(len(part) / self.server.bytes_per_second)
             with file.open("rb") as opened:
-                self.connection.sendfile(opened, part.start, len(part))
+                if self.server.link_bytes_per_second is None:
+                    self.connection.sendfile(opened, part.start, len(part))
+                else:
+                    self._send_over_link(opened, part)
+
+    def _send_over_link(self, file, part):
+        server = self.server
+        with server.lock:
+            server.sending += 1
+            server.most_sending = max(server.most_sending, server.sending)
+        try:
+            for start in part[::_PIECE_BYTES]:
+                nbytes = min(_PIECE_BYTES, part.stop - start)
+                time.sleep(server.sending * nbytes / server.link_bytes_per_second)
+                self.connection.sendfile(file, start, nbytes)
+        finally:
+            with server.lock:
+                server.sending -= 1
 
     def _fail(self, status, code):
-        self._reply(status, f"<Error><Code>{code}</Code><Message>{code}</Message></Error>")
+        text = f"<Error><Code>{code}</Code><Message>{code}</Message></Error>"
+        self._reply(status, text, self.server.refusal_headers)
 
     def _reply(self, status, text="", headers=()):
         self.send_response(status)

@@ -42,7 +42,7 @@ from waiting import until
 from starling import Client, get_client, get_worker, native_calls
 from starling._protocol import main_thread
 from starling._resume.dask_io import write_hooks
-from starling._worker.store_waits import depth, throttling
+from starling._worker.store_waits import depth, gates, hosts
 
 pytestmark = pytest.mark.filterwarnings("ignore::PendingDeprecationWarning:rioxarray")
 
@@ -61,9 +61,13 @@ def client():
 
 @pytest.fixture
 def store(client, tmp_path):
+    """Over HTTP too it counts as an object store, so that the first reads overlap. `overloaded_stores.py` tests web
+    servers."""
+
     def forget():
         depth._history_by_name.cache_clear()
-        throttling.throttle.__init__()
+        gates.begin_computation()
+        hosts._web_host = lambda url: hosts.Host("web server", is_cloud=True)
 
     zarr.create_array(tmp_path / "data/x", data=VALUES, chunks=(1, 400))
     with SlowStore(tmp_path, 0.03).serving() as store:
@@ -389,15 +393,6 @@ def test_a_read_keeps_its_slot(client, store, reason):
     finally:
         client.run(dask.config.set, {"starling.overlap-io": True})
     assert most_in_flight(store) == 1
-
-
-@pytest.mark.parametrize("library", ["http", "s3fs", "gdal"])
-def test_a_store_that_throttles_gets_fewer_requests(client, store, library):
-    result = geotiff_job(store) if library == "gdal" else da.from_zarr(open_array(store, library), chunks=(4, 400))
-    numbers = itertools.count()
-    store.intercept = lambda request: (next(numbers) == 3 or request.in_flight > 2) and 503
-    np.testing.assert_array_equal(result.compute(), VALUES)
-    assert client.submit(lambda: throttling.throttle._lowered_to, pure=False).result() <= 8
 
 
 def test_a_stalled_task_without_a_slot_still_gets_a_copy(store):

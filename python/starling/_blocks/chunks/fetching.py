@@ -25,8 +25,8 @@ from starling._dask_compat.remote_access import RemoteAccess
 from starling._dask_compat.sources import Repeat, class_name, repeat_for
 from starling._worker.stalled_requests.hedging import hedged
 from starling._worker.store_waits import depth, limits, waiting
-from starling._worker.store_waits.requests import limited
-from starling._worker.store_waits.traffic import traffic
+from starling._worker.store_waits.gates import Group
+from starling._worker.store_waits.requests import limited, read_as_request
 from starling._worker.store_waits.waiting import keeping_slot as keeping_slot
 
 _AHEAD_MAX: Final = 32
@@ -53,6 +53,8 @@ class _Chunk(NamedTuple):
     key: str
     nbytes: int
     byte_range: ByteRange | None = None
+    group: Group | None = None
+    """That of its block. `None` if Dask would request it alone."""
 
     @property
     def identity(self) -> tuple[int, str, ByteRange | None]:
@@ -75,6 +77,12 @@ class Fetcher:
         self._expected: OrderedDict[object, _Chunk] = OrderedDict()
         self._requests: dict[object, _Request] = {}
         self._uploads: deque[_Request] = deque()
+        self._block_group: Group | None = None
+        self._upload_group: Group | None = None
+
+    def begin_block(self, object_count: int) -> None:
+        """Precedes the announcement of a Zarr array's chunks or shards that zarr-python would read in one call."""
+        self._block_group = waiting.new_group(min(object_count, limits.zarr_concurrency()))
 
     def expect(self, source: object, keys: Iterable[str], nbytes: int) -> None:
         self._expect(_Chunk(source, key, nbytes) for key in keys)
@@ -85,14 +93,18 @@ class Fetcher:
     def _expect(self, chunks: Iterable[_Chunk]) -> None:
         for chunk in chunks:
             if chunk.identity not in self._requests:
-                self._expected.setdefault(chunk.identity, chunk)
+                self._expected.setdefault(chunk.identity, self._in_block(chunk))
+
+    def _in_block(self, chunk: _Chunk) -> _Chunk:
+        # HDF5 reads one range at a time.
+        return chunk if chunk.is_in_file else chunk._replace(group=self._block_group)
 
     def get(self, source: object, key: str, nbytes: int, byte_range: ByteRange | None = None) -> Any:
         """The bytes of a chunk as an array, or `None` if the store has none."""
         chunk = _Chunk(source, key, nbytes, byte_range)
-        self._expected.pop(chunk.identity, None)
+        expected = self._expected.pop(chunk.identity, None)
         if chunk.identity not in self._requests:
-            self._send(chunk)
+            self._send(expected or self._in_block(chunk))
         self._request_ahead()
         self._wait([self._requests[chunk.identity]], writes=False)
         response = _result_of(self._requests.pop(chunk.identity))
@@ -105,7 +117,7 @@ class Fetcher:
         """Precedes the use of a remote file's `details`."""
         if remote_netcdf.lacks_details(file):
             try:
-                with waiting.waiting_for_store(RemoteAccess(file.fs)):
+                with waiting.waiting_for_store(RemoteAccess(file.fs, path=file.path)):
                     remote_netcdf.load_details(file)
             except OSError as error:
                 raise StoreFailed(error) from error
@@ -113,12 +125,13 @@ class Fetcher:
     def prepare_file(self, manager: object) -> None:
         """Precedes the parsing of a remote netCDF4 file, given xarray's manager of it."""
         if remote_netcdf.lacks_head(manager):
+            file = remote_netcdf.file_of(manager)
             try:
-                with waiting.waiting_for_store(RemoteAccess(remote_netcdf.file_of(manager).fs)):
+                with waiting.waiting_for_store(RemoteAccess(file.fs, path=file.path)):
                     remote_netcdf.load_head(manager)
             except OSError as error:
                 raise StoreFailed(error) from error
-            if remote_netcdf.ignores_ranges(remote_netcdf.file_of(manager)):
+            if remote_netcdf.ignores_ranges(file):
                 raise Declined(NO_RANGES)
 
     def put(self, store: object, key: str, data: Any) -> None:
@@ -130,7 +143,9 @@ class Fetcher:
                 self.flush()
             self._uploads.popleft()
         _note_access(chunk, writes=True)
-        with waiting.requesting():
+        if self._upload_group is None:
+            self._upload_group = waiting.new_group(limits.zarr_concurrency())
+        with waiting.requesting(self._upload_group):
             send = functools.partial(_upload, store, key, data)
             # In a worker process, `set` applies the limit itself, and only after a journal has recorded the write.
             # That may wait for requests of the journal, which count toward the same limit.
@@ -162,7 +177,7 @@ class Fetcher:
 
     def _send(self, chunk: _Chunk) -> None:
         _note_access(chunk, writes=False)
-        with waiting.requesting():
+        with waiting.requesting(chunk.group or waiting.new_group(1)):
             if chunk.is_in_file:
                 future = _file_readers().submit(contextvars.copy_context().run, _read_file, chunk)
             else:
@@ -197,7 +212,8 @@ def _access_to(chunk: _Chunk, writes: bool) -> RemoteAccess | None:
     source = chunk.source.fs if chunk.is_in_file else chunk.source
     if not remote_access.is_remote(source):
         return None
-    return RemoteAccess(source, chunk.nbytes, writes, remote_access.array_at(source, chunk.key))
+    path = chunk.source.path if chunk.is_in_file else None
+    return RemoteAccess(source, chunk.nbytes, writes, remote_access.array_at(source, chunk.key), path=path)
 
 
 def _note_access(chunk: _Chunk, writes: bool) -> None:
@@ -247,13 +263,10 @@ def _read_file(chunk: _Chunk) -> bytes:
     assert chunk.byte_range is not None
     start, stop = chunk.byte_range
     assert stop is not None
-    if repeat_for(chunk.source.fs) is Repeat.REQUEST:
-        return remote_netcdf.read_range(chunk.source, start, stop)
-    # No hook counts the requests of this file system.
-    with traffic.request():
-        data = remote_netcdf.read_range(chunk.source, start, stop)
-    traffic.add(bytes_read=len(data))
-    return data
+    file = chunk.source
+    read = functools.partial(remote_netcdf.read_range, file, start, stop)
+    has_hook = repeat_for(file.fs) is Repeat.REQUEST and task_context.process_slot is not None
+    return read() if has_hook else read_as_request(read, file.fs, file.path)
 
 
 @functools.cache

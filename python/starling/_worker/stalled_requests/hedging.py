@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 
 from starling import _os
 from starling._dask_compat.sources import Repeat, repeat_for
-from starling._worker.store_waits import limits
+from starling._worker.store_waits import limits, requests
 
 _Response = TypeVar("_Response")
 
@@ -108,7 +108,7 @@ async def _race(
                 # The copy has stalled too. Its end wakes this loop, which then replaces it.
                 (copy,) = running - {original}
                 copy.cancel()
-            elif _has_room(source) and limits.tasks_allow_copies() and _budget.try_spend(silent_seconds):
+            elif _may_copy(source) and _budget.try_spend(silent_seconds):
                 _logger.info("a read has received nothing for %.1f s: sending it again", silent_seconds)
                 running.add(_send(request, _copies))
                 sent_at = time.monotonic()
@@ -136,6 +136,10 @@ def _has_data(task: asyncio.Task[Any]) -> bool:
     if task.cancelled() or task.exception() is not None:
         return False
     return task.result() is not None and task.result() is not False
+
+
+def _may_copy(source: object) -> bool:
+    return _has_room(source) and limits.tasks_allow_copies() and requests.allows_copy(len(_originals) + len(_copies))
 
 
 def _has_room(source: object) -> bool:

@@ -61,8 +61,9 @@ def _with_hedging(original: _Read, target: _Target) -> _Read:
     @functools.wraps(original)
     async def read(self: Any, *args: object, **kwargs: object) -> object:
         source = self if target.blocking_name is None else self.fs
+        path = next(iter(args), kwargs.get("url")) if target.blocking_name is None else self.path
         request = functools.partial(original, self, *args, **kwargs)
         # The wait for the limit is no stall.
-        return await limited(lambda: hedged(request, source, target), source)
+        return await limited(lambda: hedged(request, source, target), source, path=path)
 
     return read

@@ -42,8 +42,12 @@ def _reporting_status(original: _AsyncMethod) -> _AsyncMethod:
 
     @functools.wraps(original)
     async def start(response: Any, *args: object, **kwargs: object) -> object:
-        started = await original(response, *args, **kwargs)
-        requests.note_status(response.status)
+        try:
+            started = await original(response, *args, **kwargs)
+        except Exception as error:
+            requests.note_missing_response(error)
+            raise
+        await requests.note_response(response.status, response.headers.get("Retry-After"))
         return started
 
     return start
@@ -51,11 +55,12 @@ def _reporting_status(original: _AsyncMethod) -> _AsyncMethod:
 
 def _with_larger_pool(original: _Method) -> _Method:
     """The default of 10 connections is meant for one task."""
-    from starling._worker.store_waits.limits import REQUESTS_MAX
+    from starling._worker.store_waits import limits
 
     @functools.wraps(original)
     def prepare(file_system: object) -> dict[str, object]:
-        return {"max_pool_connections": REQUESTS_MAX, **original(file_system)}
+        defaults = {"max_pool_connections": limits.REQUESTS_MAX} if limits.may_overlap() else {}
+        return {**defaults, **original(file_system)}
 
     return prepare
 

@@ -1,13 +1,17 @@
-"""The limits that the user has set, which hold for all requests of a process and for their copies."""
+"""The limits that the user and the node set, which hold for all requests of a process and for their copies.
+
+If a library's settings cannot be read, each function gives its most cautious answer.
+"""
 
 from __future__ import annotations
 
 import json
 import os
 import sys
-from typing import Final
+from typing import Any, Final
 
-from starling import lock
+from starling import _fallbacks, lock
+from starling._core import task_context
 from starling._dask_compat import private_members
 from starling._dask_compat.remote_access import GDAL
 from starling._dask_compat.sources import class_name, with_inner_sources
@@ -15,11 +19,45 @@ from starling._protocol import task_keys
 
 REQUESTS_MAX: Final = 64
 """The requests of known readers and writers that a process has in flight, unless the user allows fewer."""
+_NODE_CLOUD_REQUESTS_MAX: Final = 512
+_NODE_WEB_REQUESTS_MAX: Final = 128
+"""The requests that all slots of a node have in flight to one host, unless Dask would have more."""
+_ZARR_CONCURRENCY: Final = 10
+OVERLAP_SETTING: Final = "starling.overlap-io"
+GDAL_RETRIES: Final = {"GDAL_HTTP_MAX_RETRY": "6", "GDAL_HTTP_RETRY_DELAY": "0.15"}
+"""Workers set these unless the user has."""
+
+
+def may_overlap() -> bool:
+    """If false, no more requests are in flight than with Dask."""
+    dask = sys.modules.get("dask")
+    return dask is None or dask.config.get(OVERLAP_SETTING, True) not in (False, "off")
+
+
+def slot_share(is_cloud: bool) -> int:
+    """This slot's share of its node's requests to one host."""
+    slot = task_context.current_slot()
+    slots = 1 if slot is None else max(1, slot.worker.nthreads)
+    share = (_NODE_CLOUD_REQUESTS_MAX if is_cloud else _NODE_WEB_REQUESTS_MAX) // slots
+    return max(1, min(share, REQUESTS_MAX))
+
+
+def zarr_concurrency() -> int:
+    """The requests that zarr-python has in flight for one block."""
+    with _fallbacks.optional("the look-up of Zarr's concurrency"):
+        return int(sys.modules["zarr"].config.get("async.concurrency", _ZARR_CONCURRENCY) or REQUESTS_MAX)
+    return 1
 
 
 def concurrency_limit(source: object) -> int:
     """The number of requests to a file system or a Zarr store that may be in flight. A pool of connections needs no
     entry here, since a copy takes its turn there."""
+    with _fallbacks.optional("the look-up of a store's limits"):
+        return _concurrency_limit(source)
+    return 1
+
+
+def _concurrency_limit(source: object) -> int:
     limits = [sys.maxsize]
     if class_name(source).startswith(("zarr.", "icechunk.")):
         config = sys.modules["zarr"].config
@@ -37,19 +75,45 @@ def concurrency_limit(source: object) -> int:
     return min(limit for limit in limits if isinstance(limit, int) and limit > 0)
 
 
+def may_resend_refused(source: object) -> bool:
+    """False also for the libraries in native code, which back off for long enough by themselves."""
+    return source is not GDAL and class_name(source) != "zarr.ObjectStore" and not has_own_retries(source)
+
+
 def has_own_retries(source: object) -> bool:
     """True if the user has told the library how often to try, or may have. Starling then adds no attempts."""
-    if source is GDAL or class_name(source) in ("zarr.ObjectStore", "icechunk.IcechunkStore"):
+    with _fallbacks.optional("the look-up of a store's retries"):
+        return _has_own_retries(source)
+    return True
+
+
+def _has_own_retries(source: Any) -> bool:
+    if source is GDAL:
+        name = "GDAL_HTTP_MAX_RETRY"
+        environment = sys.modules.get("rasterio.env")
+        return environment is not None and str(environment.get_gdal_config(name)) not in ("None", GDAL_RETRIES[name])
+    if class_name(source) == "icechunk.IcechunkStore":
         return True
+    if class_name(source) == "zarr.ObjectStore":
+        return getattr(source.store, "retry_config", None) is not None
+    # A setting of botocore says nothing about a web server.
+    is_s3 = False
     for layer in with_inner_sources(source):
         options = getattr(layer, "storage_options", {})
         if "retries" in (options.get("config_kwargs") or {}) or "get_client" in options:
             return True
-    return "AWS_MAX_ATTEMPTS" in os.environ
+        is_s3 = is_s3 or class_name(layer).endswith(".S3FileSystem")
+    return is_s3 and "AWS_MAX_ATTEMPTS" in os.environ
 
 
 def tasks_allow_copies() -> bool:
     """A request runs on the thread of its library's event loop, so any task of this process may have sent it."""
+    with _fallbacks.optional("the check of locks before a request is copied"):
+        return may_overlap() and _tasks_allow_copies()
+    return False
+
+
+def _tasks_allow_copies() -> bool:
     # A lock, a semaphore or a resource often stands for the connections that a server accepts.
     if lock._is_any_held() or private_members.is_any_dask_lock_held():
         return False

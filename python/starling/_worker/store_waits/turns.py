@@ -21,8 +21,7 @@ from typing import Final
 from starling._core import task_context
 from starling._dask_compat.remote_access import RemoteAccess
 from starling._protocol import main_thread, wire
-from starling._worker.store_waits import depth, limits
-from starling._worker.store_waits.throttling import throttle
+from starling._worker.store_waits import depth, gates, limits
 from starling._worker.store_waits.traffic import traffic
 from starling.errors import FutureCancelledError
 
@@ -35,6 +34,8 @@ _CANCEL_SECONDS: Final = 0.5
 """A cancelled task loses its turn after this time. It is then in native code, and fails when it returns from that."""
 _PAUSE_SECONDS: Final = 0.01
 """After so long without a task, the next one probably belongs to another computation."""
+_COMPUTATION_GAP_SECONDS: Final = 1.0
+"""After so long without a task, the gates forget what hosts have refused. A mistake there costs more."""
 _ARRAYS_MAX: Final = 4096
 _WRITTEN_SECONDS: Final = 2.0
 """An array that has had no write for so long is complete, like an intermediate result that the job reads back."""
@@ -63,6 +64,7 @@ class Task:
     history: depth.TaskHistory | None = None
     """Set from its first wait on, like the rest."""
     access: RemoteAccess | None = None
+    gate: gates.Gate | None = None
     depth_max: int = depth.DEPTH_MAX
     held_bytes: int = 0
     block_bytes: int = 0
@@ -98,6 +100,8 @@ class Turns:
             if not self._tasks and time.monotonic() - self._ended_at > _PAUSE_SECONDS:
                 self._period += 1
                 self._arrays.clear()
+                if time.monotonic() - self._ended_at > _COMPUTATION_GAP_SECONDS:
+                    gates.begin_computation()
             self._tasks[task.thread] = task
             self._set_state(task, State.QUEUED)
             # It goes first, so that its requests are on their way while the others compute.
@@ -221,7 +225,9 @@ class Turns:
         """The next task is assumed to be like this one."""
         if task.history is None or task.access is None:
             return False
-        if len(self._tasks) >= min(task.history.depth, task.depth_max, throttle.limit()):
+        if len(self._tasks) >= min(task.history.depth, task.depth_max):
+            return False
+        if task.gate is not None and len(self._tasks) >= task.gate.tasks_max():
             return False
         if traffic.in_flight >= limits.REQUESTS_MAX:
             return False

@@ -16,18 +16,20 @@ from starling import lock
 from starling._core import task_context
 from starling._dask_compat.remote_access import GDAL, RemoteAccess
 from starling._protocol import main_thread, pinned_results, task_keys
-from starling._worker.store_waits import depth, limits, raster_options
+from starling._worker.store_waits import depth, gates, hosts, limits, raster_options
+from starling._worker.store_waits.gates import Group
 from starling._worker.store_waits.traffic import traffic
 from starling._worker.store_waits.turns import State, Task, Turns
 from starling.errors import FutureCancelledError
 
-SETTING: Final = "starling.overlap-io"
 _RUNNERS: Final = ("starling", "dask", "toolz", "contextlib")
 """The packages whose functions only pass on the calls of a task, and hold no lock meanwhile."""
 _SLOT_MODULE: Final = "starling._worker.slot"
 
 _keeps_slot: Final = contextvars.ContextVar("keeps_slot", default=False)
 _requester: Final[contextvars.ContextVar[Task | None]] = contextvars.ContextVar("requester", default=None)
+_group: Final[contextvars.ContextVar[Group | None]] = contextvars.ContextVar("group", default=None)
+_GROUPS_WITHOUT_CONTEXT: Final = {allowed: Group(allows_repeats=allowed) for allowed in (False, True)}
 
 
 @contextlib.contextmanager
@@ -41,15 +43,48 @@ def keeping_slot() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def requesting() -> Iterator[None]:
+def requesting(group: Group) -> Iterator[None]:
     """Marks the requests that this thread starts as those of a known reader or writer. They inherit its context."""
     thread_token = task_context.requesting_thread.set(main_thread.task_thread())
     task_token = _requester.set(current_task())
+    group_token = _group.set(group)
     try:
         yield
     finally:
+        _group.reset(group_token)
         _requester.reset(task_token)
         task_context.requesting_thread.reset(thread_token)
+
+
+def new_group(width: int = sys.maxsize) -> Group:
+    """For requests of the task on this thread that Dask would send together."""
+    # The first requests of a process already pass the gates that later tasks share.
+    turns = _turns_of_process()
+    thread = main_thread.task_thread()
+    calls = task_keys.calls_by_thread.get(thread)
+    allows_repeats = calls is None or task_keys.speculation_of(calls[0]) is not False
+    takes_turns = turns is not None and turns.current() is not None
+    return Group(width, allows_repeats, None if takes_turns else thread)
+
+
+def current_group() -> Group:
+    """For code within a request. One of Arrow's threads has no context, and may belong to any task that waits."""
+    group = _group.get()
+    if group is not None:
+        return group
+    calls = task_keys.calls_by_thread.copy().values()
+    allows_repeats = all(task_keys.speculation_of(call) is not False for call, *_ in calls)
+    return Group(1, allows_repeats) if traffic.waiting_tasks > 1 else _GROUPS_WITHOUT_CONTEXT[allows_repeats]
+
+
+def may_repeat(group: Group, source: object, writes: bool) -> bool:
+    """True if a request may be sent again although the host may have acted on it."""
+    return group.allows_repeats and not writes and not limits.has_own_retries(source)
+
+
+def avoids_surplus(host: hosts.Host, group: Group, source: object, writes: bool) -> bool:
+    """A request that cannot be repeated must not risk the overload of a host that may be small."""
+    return not limits.may_overlap() or not (host.is_cloud or may_repeat(group, source, writes))
 
 
 @contextlib.contextmanager
@@ -94,17 +129,25 @@ def waiting_for_store(access: RemoteAccess) -> Iterator[None]:
         # One known function has called another.
         yield
     elif turns is None or task is None or not _may_leave(turns, task, access):
-        with requesting(), traffic.waiting(keeps_turn=True):
+        with requesting(new_group()), traffic.waiting(keeps_turn=True):
             yield
     else:
-        task.depth_max = min(task.depth_max, limits.concurrency_limit(access.source))
+        group = new_group()
+        _limit_depth(task, group, access)
         cpu_seconds = time.thread_time()
         turns.leave(task, access)
         try:
-            with requesting(), traffic.waiting(keeps_turn=False):
+            with requesting(group), traffic.waiting(keeps_turn=False):
                 yield
         finally:
             turns.resume(task, time.thread_time() - cpu_seconds)
+
+
+def _limit_depth(task: Task, group: Group, access: RemoteAccess) -> None:
+    host = hosts.host_of(access.source, access.path)
+    task.gate = gates.gate_for(host, group.thread)
+    is_alone = avoids_surplus(host, group, access.source, access.writes)
+    task.depth_max = min(task.depth_max, 1 if is_alone else limits.concurrency_limit(access.source))
 
 
 def _turns_of_process() -> Turns | None:
@@ -135,8 +178,7 @@ def _may_leave(turns: Turns, task: Task, access: RemoteAccess) -> bool:
 
 def _admit(task: Task) -> bool:
     """Checks the options of a task before its first wait."""
-    dask = sys.modules.get("dask")
-    if dask is not None and dask.config.get(SETTING, True) in (False, "off"):
+    if not limits.may_overlap():
         return False
     call = task_keys.calls_by_thread[task.thread][0]
     key, options = task_keys.key_and_options(call)

@@ -86,6 +86,7 @@ class ZarrReader(ZarrArray):
         return objects
 
     def _expect(self, fetcher: Fetcher, objects: Sequence[_Object]) -> None:
+        fetcher.begin_block(len(objects))
         for wanted in objects:
             if wanted.index_range is None:
                 fetcher.expect(self._store, [wanted.key], wanted.nbytes)
