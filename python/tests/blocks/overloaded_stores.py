@@ -395,3 +395,12 @@ def test_without_overlap_a_stalled_request_gets_no_copy(store):
     store.intercept = lambda request: request.path.endswith("c/7/0") and time.sleep(1.5)
     check_sum(array)
     assert numbers_in_flight(store) == [1] * 8
+
+
+@pytest.mark.parametrize("options", [{"n_workers": 2}, {"threads_per_worker": 2, "processes": False}], ids=str)
+def test_the_surplus_of_one_slot_does_not_fail_another(store, options):
+    array = read(store)
+    limit_requests(store, 2, CLOSE)
+    with start_cluster(**options):
+        check_sum(array)
+    assert max(numbers_in_flight(store)) > 2
