@@ -56,7 +56,7 @@ def _run_calls(program: Program, values: Sequence[object], dispatcher: Dispatche
         args, kwargs = call.arguments(registers)
         for register in call.released:
             registers[register] = None
-        if call.is_known:
+        if call.preserves_inputs:
             result = dispatcher.call(function, args, kwargs)
         else:
             result = dispatcher.call_unknown(function, args, kwargs)
@@ -93,7 +93,7 @@ def _find_last_foreign_read(program: Program, values: Sequence[object]) -> int:
 
 
 def _may_have_effect(call: Call, registers: Sequence[object]) -> bool:
-    if not call.is_known:
+    if not call.preserves_inputs:
         return True
     function = registers[call.function]
     while type(function) is functools.partial:

@@ -34,7 +34,7 @@ class Call(NamedTuple):
         return self.operands[0]
 
     @property
-    def is_known(self) -> bool:
+    def preserves_inputs(self) -> bool:
         return self.uses != UNKNOWN_USES
 
     def arguments(self, registers: Sequence[object]) -> tuple[list[object], dict[str, object]]:

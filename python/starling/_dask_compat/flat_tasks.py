@@ -30,7 +30,7 @@ _INPUT, _LITERAL, _CALL, _BINDING = map(int, Kind)
 
 Operand: TypeAlias = tuple[int, int]
 """A :class:`Kind`, and an index among the values of that kind."""
-Call: TypeAlias = tuple[tuple[Operand, ...], tuple[str, ...]]
+FlatCall: TypeAlias = tuple[tuple[Operand, ...], tuple[str, ...]]
 """The function followed by its arguments, and the keywords of the last arguments."""
 _Scope: TypeAlias = dict[Any, Any] | None
 """The operand of each key in a subgraph. That of an argument is a list of its node and scope until it is first used."""
@@ -39,7 +39,7 @@ _Scope: TypeAlias = dict[Any, Any] | None
 class Structure(NamedTuple):
     """What a task does, without its literals and the keys of its inputs."""
 
-    calls: tuple[Call, ...]
+    calls: tuple[FlatCall, ...]
     bindings: tuple[Operand, ...]
     """The value of each key of a subgraph."""
     result: Operand
@@ -111,7 +111,7 @@ class _Flattener:
         self.fused_nodes: list[GraphNode] = []
         self.inputs: dict[Any, int] = {}
         self.literals: list[Any] = []
-        self.calls: list[Call] = []
+        self.calls: list[FlatCall] = []
         self.bindings: list[Any] = []
 
     def add(self, value: Any, scope: _Scope) -> Operand:

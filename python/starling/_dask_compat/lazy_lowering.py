@@ -21,6 +21,7 @@ from dask.core import flatten
 from dask.highlevelgraph import HighLevelGraph, MaterializedLayer
 from dask.sizeof import sizeof
 
+from starling._dask_compat.joins import UNEXAMINED, Join, may_join
 from starling._dask_compat.lazy_tasks import BlockwiseLayer, ChainTask, LayerTask, ReductionLayer
 from starling._dask_compat.lowered import INLINE_BYTES_MAX
 from starling._declines import note_decline
@@ -58,7 +59,7 @@ def lower_lazily(expression: Any) -> dict[Any, GraphNode] | None:
         return None
     graph, keys = expression.hlg, list(flatten(expression.__dask_keys__()))
     nodes, shared = _cull(_Layers(optimize_blockwise(graph, keys=keys) if is_array else graph), keys)
-    if fuses_chains:
+    if fuses_chains and may_join(UNEXAMINED, UNEXAMINED, Join.AS_DASK, has_retries=True):
         _fuse_chains(nodes, shared)
     return nodes
 

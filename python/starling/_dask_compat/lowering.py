@@ -13,6 +13,7 @@ from dask.core import flatten
 from dask.highlevelgraph import HighLevelGraph
 
 from starling import _fallbacks
+from starling._dask_compat.joins import UNKNOWN_FUNCTION, Join, may_join
 from starling._dask_compat.known_functions import Access
 from starling._dask_compat.lazy_lowering import lower_lazily
 from starling._dask_compat.lowered import Lowered, largest_block_bytes, map_keys
@@ -105,10 +106,12 @@ def _expand(expression: Any, keys: Any) -> Lowered:
     return Lowered(convert_legacy_graph(expression.__dask_graph__()), keys, annotations or {}, [])
 
 
-def _count_unknown_steps(expression: Any) -> int:
-    """The operations of frames that are given a function which Starling does not know."""
+def _may_fuse_steps(expression: Any, has_retries: bool) -> bool:
+    """Blockwise fusion joins all operations of a partition or none, so the two least known decide."""
+    if may_join(UNKNOWN_FUNCTION, UNKNOWN_FUNCTION, Join.CHAIN, has_retries):
+        return True
     finder = AccessFinder()
-    return sum(finder.of_value(step.operands) >= Access.UNKNOWN for step in expression.walk())
+    return sum(finder.of_value(step.operands) >= Access.UNKNOWN for step in expression.walk()) <= 1
 
 
 def _fuse(expression: Any, keys: Any, has_retries: bool) -> tuple[Any, Any]:
@@ -118,8 +121,7 @@ def _fuse(expression: Any, keys: Any, has_retries: bool) -> tuple[Any, Any]:
     if frames is None or type(expression) is not _ExprSequence:
         return expression, keys
     try:
-        # The retry of one such function must not repeat another.
-        if has_retries and _count_unknown_steps(expression) > 1:
+        if not _may_fuse_steps(expression, has_retries):
             return expression, keys
         # Fuse all at once, or shared operations would be duplicated for each result.
         fused = frames.optimize_blockwise_fusion(expression)

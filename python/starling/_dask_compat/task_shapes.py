@@ -8,13 +8,13 @@ from typing import Any, NamedTuple
 from dask._task_spec import NestedContainer
 
 from starling._dask_compat import flat_tasks, lazy_tasks
-from starling._dask_compat.flat_tasks import Call, Kind, Operand, Structure
+from starling._dask_compat.flat_tasks import FlatCall, Kind, Operand, Structure
 
 
 class Shape(NamedTuple):
     """A structure whose calls, literals and inputs are numbered in the order of their first use."""
 
-    calls: tuple[Call, ...]
+    calls: tuple[FlatCall, ...]
     result: Operand
     literals: tuple[int, ...]
     """For each literal, its index in the flat task."""
@@ -24,7 +24,7 @@ class Shape(NamedTuple):
 @functools.lru_cache(1024)
 def shape_of(structure: Structure) -> Shape:
     numbers: dict[int, dict[int, int]] = {Kind.INPUT: {}, Kind.LITERAL: {}, Kind.CALL: {}}
-    calls: list[Call] = []
+    calls: list[FlatCall] = []
 
     def renumber(operand: Operand) -> Operand:
         kind, index = structure.resolve(operand)

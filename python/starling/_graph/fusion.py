@@ -3,7 +3,7 @@
 Output sizes are unknown, so only a group's first step may have external inputs. The group then runs where and when that
 step would, and transfers no additional data.
 
-A retry repeats all steps, so `retry_safety.py` decides which may be joined.
+A retry repeats all steps, so `may_join` decides which may be joined.
 """
 
 from __future__ import annotations
@@ -18,10 +18,11 @@ from typing import Any, Final
 from dask import config
 
 from starling._dask_compat.graphs import TASK_CLASSES, Alias
+from starling._dask_compat.joins import Join
 from starling._dask_compat.lazy_tasks import BatchTask
 from starling._declines import OLDER_NODE, note_decline
 from starling._graph.graph import PLACEMENT_OPTIONS, STEP_OPTIONS, TaskGraph
-from starling._graph.retry_safety import RetrySafety
+from starling._graph.step_facts import StepFacts
 from starling._graph.target import Target
 
 _STEPS_MAX: Final = 16
@@ -81,7 +82,7 @@ def fuse_tasks(graph: TaskGraph, target: Target) -> None:
         for key, sources in inputs.items():
             ends.update(source for source in sources if own_options.get(source) != own_options.get(key))
     count_threads = functools.cache(target.expected_threads)
-    graph.groups = find_groups(inputs, fusible, ends, count_threads, RetrySafety(graph).may_join)
+    graph.groups = find_groups(inputs, fusible, ends, count_threads, StepFacts(graph).may_join)
 
 
 def _inputs_of_tasks(graph: TaskGraph) -> dict[Any, Collection[Any]]:
@@ -100,7 +101,7 @@ def find_groups(
     fusible: set[Any],
     wanted: Collection[Any],
     count_threads: Callable[[], int],
-    may_join: Callable[[list[list[Any]], Any], bool] = lambda branches, key: True,
+    may_join: Callable[[list[Any], Any, Join], object] = lambda steps, key, join: True,
 ) -> dict[Any, list[Any]]:
     """The steps of each group in order, by the key of the last.
 
@@ -129,7 +130,7 @@ def find_groups(
         if len(steps) >= _STEPS_MAX:
             continue
         is_worthwhile = len(branches) == 1 or (all(map(is_chain_from_root, branches)) and is_wide(key[0]))
-        if is_worthwhile and may_join(branches, key):
+        if is_worthwhile and may_join(steps, key, Join.CHAIN if len(branches) == 1 else Join.BRANCHES):
             for source in sources:
                 groups.pop(source, None)
             groups[key] = [*steps, key]

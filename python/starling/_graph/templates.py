@@ -18,8 +18,8 @@ from typing import Any, Final, NamedTuple
 from starling._dask_compat.flat_tasks import Pattern, flatten_task
 from starling._dask_compat.graphs import TASK_CLASSES, GraphNode, Task
 from starling._dask_compat.lazy_tasks import ChainTask, LayerTask
+from starling._graph.call_lists import compile_pattern, pickle_template
 from starling._graph.graph import Key, TaskGraph
-from starling._graph.programs import compile_pattern, pickle_template
 from starling._graph.target import Target
 from starling._protocol import call_format, wire
 from starling._protocol.call_format import PickledFunction
@@ -171,7 +171,7 @@ class TemplateEncoder:
             return None
         compile_once = functools.cache(compile_pattern)
         compiled = [(name, sources, list(map(compile_once, patterns))) for name, sources, patterns in steps]
-        has_futures = any(None in programs for _, _, programs in compiled)
+        has_futures = any(None in chain for _, _, chain in compiled)
         function = self._templates[steps] = None if has_futures else pickle_template(compiled)
         return function
 

@@ -8,7 +8,7 @@ import itertools
 import pickle
 import sys
 import types
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from starling._protocol import (
@@ -26,7 +26,7 @@ from starling._protocol.wire import Buffer
 _SMALL_BYTES_MAX: Final = 4096
 """The size up to which copying an array is faster than finding out whether it needs a copy."""
 
-Program: TypeAlias = tuple[Sequence[bytes], tuple[Any, ...], tuple[Any, ...], int]
+CallList: TypeAlias = tuple[Sequence[bytes], tuple[Any, ...], tuple[Any, ...], int]
 """A task as a list of calls, whose operands are registers. The first hold its inputs and variables. The items are:
 
 1. the pieces of a pickled list of the mutable literals, which each task loads anew; empty if there are none;
@@ -83,18 +83,18 @@ class FusedSteps:
 
 
 def run_template(
-    steps: Sequence[tuple[Any, Any, Sequence[Program]]], arguments: Sequence[Any], inputs: list[Any]
+    steps: Sequence[tuple[Any, Any, Sequence[CallList]]], arguments: Sequence[Any], inputs: list[Any]
 ) -> Any:
     """Runs one task of a template.
 
-    A step has the name in its key, the numbers of the steps whose outputs it takes, and a chain of programs, each of
+    A step has the name in its key, the numbers of the steps whose outputs it takes, and a chain of call lists, each of
     which takes the result of the one before. The first step takes `inputs`. A step's item of `arguments` is a tuple of
-    the rest of its key and the variables of each program, or a list of the pieces of such a tuple's pickle.
+    the rest of its key and the variables of each call list, or a list of the pieces of such a tuple's pickle.
     """
     outputs: dict[int, Any] = {}
     thread, step_keys = task_thread(), task_keys.steps_by_thread if len(steps) > 1 else {}
     report_step = len(steps) > 1 and task_keys.step_reporter()
-    for number, ((name, sources, programs), argument) in enumerate(zip(steps, arguments, strict=True)):
+    for number, ((name, sources, chain), argument) in enumerate(zip(steps, arguments, strict=True)):
         if report_step:
             report_step()
         index, *variables = _load(argument) if type(argument) is list else argument
@@ -104,8 +104,8 @@ def run_template(
                 outputs.pop(source, None)
         step_keys[thread] = (name, *index)
         try:
-            for program, values in zip(programs, variables, strict=True):
-                inputs = [run_calls(program, values, inputs)]
+            for call_list, values in zip(chain, variables, strict=True):
+                inputs = [run_calls(call_list, values, inputs)]
         finally:
             step_keys.pop(thread, None)
         outputs[number] = inputs.pop()
@@ -114,43 +114,85 @@ def run_template(
     return outputs.popitem()[1]
 
 
-class BranchStep(NamedTuple):
-    """A step of `run_branches`. It is sent as a plain tuple."""
+class WiredStep(NamedTuple):
+    """A step of `run_steps`. Its numbers count the values that the task begins with, and then each step's result."""
 
-    program: Program
+    run: Callable[[list[Any]], Any]
+    """Takes the step's inputs, and may empty that list."""
+    sources: Sequence[int]
+    """The numbers of its inputs."""
+    isolated: Sequence[int]
+    """Those that it may change, and that another step has made or takes too."""
+    released: Sequence[int]
+    """Those that no later step takes."""
+    key: Any
+    """The key of the task that its function sees. `None` if no function asks."""
+    reads_source: bool = False
+    """True if it reads from a source that may reuse its buffer, or share it with an unknown function."""
+    settles: bool = False
+    """True if its result must have the layout in which another task would get it."""
+
+
+def run_steps(steps: Sequence[WiredStep], values: dict[int, Any], copied_bytes_max: float = _SMALL_BYTES_MAX) -> None:
+    """Runs the steps of a batch or of branches, which may share inputs. Adds their results to `values`, and removes
+    what they release. An array of up to `copied_bytes_max` is isolated by a copy, without a search for its owners."""
+    first_result = len(values)
+    thread = task_thread()
+    report_step = task_keys.step_reporter()
+    try:
+        for number, step in enumerate(steps, first_result):
+            if report_step:
+                report_step()
+            if step.key is not None:
+                task_keys.steps_by_thread[thread] = step.key
+            if step.reads_source:
+                for earlier in values.keys() & range(first_result, number):
+                    values[earlier] = to_owned([values.pop(earlier)])
+            values[number] = step.run(_take_inputs(values, step, copied_bytes_max))
+            if step.reads_source and step is not steps[-1]:
+                values[number] = to_owned([values.pop(number)])
+            if step.settles and not _is_contiguous_array(values[number]):
+                _isolate(values, number, copied_bytes_max)
+    finally:
+        task_keys.steps_by_thread.pop(thread, None)
+
+
+def _take_inputs(values: dict[int, Any], step: WiredStep, copied_bytes_max: float) -> list[Any]:
+    taken = {source: values[source] for source in step.sources}
+    for source in step.released:
+        del values[source]
+    for source in step.isolated:
+        _isolate(taken, source, copied_bytes_max)
+    return [taken[source] for source in step.sources]
+
+
+def _is_contiguous_array(value: Any) -> bool:
+    return type(value) is getattr(sys.modules.get("numpy"), "ndarray", None) and value.flags.forc
+
+
+class BranchStep(NamedTuple):
+    """A step of `run_branches`, with the numbers of a `WiredStep`. It is sent as a plain tuple."""
+
+    calls: CallList
     literal_count: int
     sources: tuple[int, ...]
-    """The numbers of its inputs, among those of the task followed by the result of each step."""
     isolated: tuple[int, ...]
-    """Those that it may change, and that another step has made or takes too."""
     released: tuple[int, ...]
-    """Those that no later step takes."""
 
 
 def run_branches(steps: Sequence[tuple[Any, ...]], input_count: int, key: Any, *values: Any) -> Any:
-    """Runs steps that may share inputs, under the key of the only one that may change them. The values are the task's
+    """Runs an unknown function with the known steps around it, under that function's key. The values are the task's
     inputs, followed by the literals of each step."""
-    outputs = dict(enumerate(values[:input_count]))
     literals = iter(values[input_count:])
-    thread = task_thread()
-    report_step = task_keys.step_reporter()
-    task_keys.steps_by_thread[thread] = key
-    try:
-        for number, step in enumerate(map(BranchStep._make, steps), input_count):
-            if report_step:
-                report_step()
-            own_literals = list(itertools.islice(literals, step.literal_count))
-            # A source may reuse its buffer, or share it with the unknown function.
-            reads = any(map(_is_block_reader, own_literals))
-            if reads:
-                for earlier in outputs.keys() & range(input_count, number):
-                    outputs[earlier] = to_owned([outputs.pop(earlier)])
-            outputs[number] = run_calls(step.program, own_literals, _take_for_branch(outputs, step))
-            if reads and number < input_count + len(steps) - 1:
-                outputs[number] = to_owned([outputs.pop(number)])
-    finally:
-        task_keys.steps_by_thread.pop(thread, None)
-    return outputs.popitem()[1]
+    wired = []
+    for step in map(BranchStep._make, steps):
+        own_literals = list(itertools.islice(literals, step.literal_count))
+        run = functools.partial(run_calls, step.calls, own_literals)
+        reads_source = any(map(_is_block_reader, own_literals))
+        wired.append(WiredStep(run, step.sources, step.isolated, step.released, key, reads_source))
+    results = dict(enumerate(values[:input_count]))
+    run_steps(wired, results)
+    return results.pop(input_count + len(steps) - 1)
 
 
 def _is_block_reader(literal: object) -> bool:
@@ -170,27 +212,25 @@ def to_owned(holder: list[Any]) -> Any:
     return outputs.pop(0)
 
 
-def _take_for_branch(outputs: dict[int, Any], step: BranchStep) -> list[Any]:
-    taken = {source: outputs[source] for source in step.sources}
-    for source in step.released:
-        del outputs[source]
-    for source in step.isolated:
-        _isolate(taken, source)
-    return [taken[source] for source in step.sources]
-
-
-def run_calls(program: Program, variables: Sequence[Any], values: list[Any]) -> Any:
-    """Takes the inputs out of `values`, so that each is freed after its last use."""
-    pieces, initial, calls, result = program
+def run_calls(
+    call_list: CallList,
+    variables: Sequence[Any],
+    values: list[Any],
+    route: Callable[[Any], Any] | None = routed_step,
+) -> Any:
+    """Takes the inputs out of `values`, so that each is freed after its last use. `route` chooses the thread of each
+    function. Without it, all run on this one."""
+    pieces, initial, calls, result = call_list
     literals = _load([pieces[0], *map(bytearray, pieces[1:])]) if pieces else ()
     registers = [*values, *variables, *literals, *initial]
     values.clear()
     get = registers.__getitem__
-    for output, function, args, kwargs, released in calls:
+    for output, function_register, args, kwargs, released in calls:
+        function = get(function_register) if route is None else route(get(function_register))
         if kwargs:
-            registers[output] = routed_step(get(function))(*map(get, args), **{name: get(at) for name, at in kwargs})
+            registers[output] = function(*map(get, args), **{name: get(at) for name, at in kwargs})
         else:
-            registers[output] = routed_step(get(function))(*map(get, args))
+            registers[output] = function(*map(get, args))
         for at in released:
             registers[at] = None
     return registers[result]
@@ -205,14 +245,14 @@ def _take(outputs: dict[Any, Any], sources: Mapping[Any, Any]) -> dict[Any, Any]
     return {name: taken[key] for name, key in sources.items()}
 
 
-def _isolate(outputs: dict[Any, Any], key: Any) -> None:
+def _isolate(outputs: dict[Any, Any], key: Any, copied_bytes_max: float = _SMALL_BYTES_MAX) -> None:
     """Makes an output private. A fresh list stays as it is. Anything else goes through a pickle round trip, which
     copies only the buffers that are referenced elsewhere."""
     if type(outputs[key]) is list and fresh_lists.is_long_list(outputs[key]):
         outputs[key] = outputs[key].copy()
         if fresh_lists.has_fresh_items(outputs[key]):
             return
-    if (copy := _copy_small(outputs[key])) is not None:
+    if (copy := _copy_small(outputs[key], copied_bytes_max)) is not None:
         outputs[key] = copy
         return
     try:
@@ -224,13 +264,13 @@ def _isolate(outputs: dict[Any, Any], key: Any) -> None:
     outputs[key] = on_main(serialization.loads)([pieces[0], *map(_exclusive, pieces[1:])])
 
 
-def _copy_small(value: Any) -> Any:
+def _copy_small(value: Any, bytes_max: float) -> Any:
     """What a pickle round trip gives for a small array, or for a dict of some, as in a reduction. Otherwise `None`."""
     if (numpy := sys.modules.get("numpy")) is None or custom_serializers.is_used:
         return None
 
     def copy(item: Any) -> Any:
-        if type(item) is not getattr(numpy, "ndarray", None) or item.nbytes > _SMALL_BYTES_MAX:
+        if type(item) is not getattr(numpy, "ndarray", None) or item.nbytes > bytes_max:
             return None
         # A read-only array stays so if it is contiguous.
         is_plain = item.dtype.kind in "biufc" and item.dtype.isnative and (item.flags.writeable or not item.flags.forc)

@@ -11,10 +11,12 @@ from collections.abc import Collection, Hashable
 from typing import Final
 
 from starling._dask_compat.graphs import Alias, List, Task, TaskRef, dependents_of
+from starling._dask_compat.joins import Join
 from starling._dask_compat.lazy_tasks import LazyTask
 from starling._declines import OBSERVED_BY_JOURNAL, note_decline
 from starling._graph.fusion import fusible_keys
 from starling._graph.graph import Key, TaskGraph
+from starling._graph.step_facts import StepFacts
 from starling._graph.target import Target
 
 _HALOS_MIN: Final = 3
@@ -36,12 +38,16 @@ def join_halos(graph: TaskGraph, target: Target) -> None:
     movable = fusible.difference(graph.outputs, graph.retained, graph.checkpoints, graph.splits)
     dependents = dependents_of(graph.nodes)
     nodes = dict(graph.nodes)
+    facts = StepFacts(graph)
     all_halos = set().union(*groups)
     selections: dict[Key, list[Task]] = defaultdict(list)
     for group in groups:
         halos = [key for key in group if key in movable and _can_take_tuple(dependents[key], fusible, all_halos)]
         if len(halos) < _HALOS_MIN:
             note_decline("the halos of a block or their readers must stay separate tasks", group[0])
+            continue
+        # All have the same function, so the first two stand for them.
+        if not facts.may_join(halos[:1], halos[1], Join.BRANCHES):
             continue
         layer, *index = halos[0]
         joined = (f"halos-{layer}", *index)

@@ -8,9 +8,11 @@ from typing import Any, Final
 
 from starling._dask_compat.exchange import bundle_of, writes_of
 from starling._dask_compat.graphs import Alias, Task
+from starling._dask_compat.joins import Join
 from starling._graph.fusion import fusible_keys
 from starling._graph.graph import Item, Key, TaskGraph
 from starling._graph.splitting import selection_of
+from starling._graph.step_facts import StepFacts
 from starling._graph.target import Target
 
 _INPUTS_MAX: Final = 8
@@ -28,6 +30,7 @@ def inline_reads(graph: TaskGraph, target: Target) -> None:
     reads = {key for key in fusible if key not in graph.outputs and _is_read(nodes[key], parts)}
     uses = Counter(name for node in nodes.values() for name in node.dependencies) if reads else Counter()
     result = dict(nodes)
+    facts = StepFacts(graph)
     for key in fusible - reads if reads else ():
         if len(nodes[key].dependencies) > _INPUTS_MAX:
             continue
@@ -39,9 +42,11 @@ def inline_reads(graph: TaskGraph, target: Target) -> None:
             if chain[-1] in reads and all(uses[step] == 1 for step in chain):
                 steps += chain
         inputs = {graph.resolve(name) for step in (*steps, key) for name in nodes[step].dependencies} if steps else ()
-        if len({parts[name] for name in inputs if name in parts}) == 1 and all(
-            nodes[step].key == step for step in (*steps, key)
-        ):
+        taken_parts = {parts[name] for name in inputs if name in parts}
+        if len(taken_parts) != 1 or not all(nodes[step].key == step for step in (*steps, key)):
+            continue
+        # Dask may have fused a read with any function after it. All have the same part, and so one partition.
+        if facts.may_join(reads.intersection(steps), key, Join.CHAIN):
             result[key] = Task.fuse(*map(result.pop, steps), nodes[key], key=key)
     graph.nodes = result
 

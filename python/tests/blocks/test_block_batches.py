@@ -146,4 +146,4 @@ def test_an_unknown_function_shares_no_batch():
     shared = [steps for steps in batches if len(steps) > 1]
     assert shared
     for steps in shared:
-        assert all(recipe.is_known for recipe, *_ in steps)
+        assert all(recipe.preserves_inputs for recipe, *_ in steps)

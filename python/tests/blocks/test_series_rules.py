@@ -16,7 +16,7 @@ from dask.array import chunk, core, reductions, routines
 from test_block_rules import any_block, assert_same, check_cases, check_exact, check_sums, extended, pick, some_axes
 
 from starling._blocks.engine import library
-from starling._blocks.graph.purity import is_known_call
+from starling._blocks.graph.preserved_inputs import call_preserves_inputs
 
 pytestmark = pytest.mark.linux_only
 NUMBERS = ["f4", "f8", "f4", "f8", "u1", "i2", "i8"]
@@ -245,16 +245,16 @@ def test_a_graph_reaches_its_rule_and_also_runs_with_an_earlier_library(rule, mo
 
 
 def test_a_wrapper_is_known_after_it_was_pickled_by_value():
-    assert is_known_call(cloudpickle.loads(cloudpickle.dumps(chunk.argmax)), 1, (), ())
-    assert not is_known_call(chunk.keepdims_wrapper(np.ndarray.sort), 1, (), ())
-    assert not is_known_call(np.vectorize(functools.partial(print, 1), "d"), 1, (), ())
+    assert call_preserves_inputs(cloudpickle.loads(cloudpickle.dumps(chunk.argmax)), 1, (), ())
+    assert not call_preserves_inputs(chunk.keepdims_wrapper(np.ndarray.sort), 1, (), ())
+    assert not call_preserves_inputs(np.vectorize(functools.partial(print, 1), "d"), 1, (), ())
 
 
 def test_a_call_that_may_work_in_place_is_not_known():
-    assert is_known_call(functools.partial(np.nan_to_num, copy=True), 1, (), ())
-    assert not is_known_call(functools.partial(np.nan_to_num, copy=False), 1, (), ())
-    assert not is_known_call(np.nan_to_num, 1, ("copy",), (False,))
-    assert not is_known_call(np.nan_to_num, 2, (), (False,))
+    assert call_preserves_inputs(functools.partial(np.nan_to_num, copy=True), 1, (), ())
+    assert not call_preserves_inputs(functools.partial(np.nan_to_num, copy=False), 1, (), ())
+    assert not call_preserves_inputs(np.nan_to_num, 1, ("copy",), (False,))
+    assert not call_preserves_inputs(np.nan_to_num, 2, (), (False,))
 
 
 def test_a_users_reduction_in_coarsen_changes_no_shared_block():

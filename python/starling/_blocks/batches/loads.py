@@ -14,8 +14,9 @@ from starling._blocks.batches.recipes import Recipes
 from starling._blocks.batches.sizes import Sizes
 from starling._blocks.graph.forms import Form
 from starling._blocks.graph.table import TaskTable
+from starling._blocks.graph.task_facts import TaskFacts
 from starling._blocks.settings import SMALL_BYTES_MAX
-from starling._dask_compat.sources import Repeat, repeat_for
+from starling._dask_compat.joins import ONLY_COMPUTES, Join, may_join
 from starling._graph.graph import Key, TaskGraph
 
 BATCH_BYTES_MAX: Final = 32 * 1024 * 1024
@@ -41,42 +42,35 @@ class Loads:
         self._labels = {layer: key_split(layer) for layer in set(table.layers)}
         # flox has a layer for each cohort. The layers of a loop have one label too, but do not run at the same time.
         self._label_widths = Counter(zip(map(self._labels.__getitem__, table.layers), self._depths, strict=True))
-        # Each entry keeps its source alive, so that the id stays its own.
-        self._local_sources: dict[int, tuple[bool, object]] = {}
+        self._facts = TaskFacts(table, graph.has_retries)
 
     def find(self, fusible: set[Key]) -> dict[int, float]:
         """The load of each task that may join others, in the order of the traversal."""
         graph = self._graph
         table = self._table
-        may_join = table.select_keys(fusible)
+        is_candidate = table.select_keys(fusible)
         if graph.splits:
             # A task gets the same part of all its inputs.
             parts = {task for task, form in enumerate(table.forms) if form is None}
-            may_join &= np.fromiter(map(parts.isdisjoint, table.sources), np.bool_, len(table))
+            is_candidate &= np.fromiter(map(parts.isdisjoint, table.sources), np.bool_, len(table))
         loads = {}
-        for task in filter(may_join.tolist().__getitem__, table.traverse().order):
+        for task in filter(is_candidate.tolist().__getitem__, table.traverse().order):
             form = table.forms[task]
-            # An unknown function may write, so the crash or retry of another block must not repeat it.
-            if form is not None and form.code.is_known and self._sizes.of_result(task) <= SMALL_BYTES_MAX:
+            if form is None or self._sizes.of_result(task) > SMALL_BYTES_MAX:
+                continue
+            if self._facts.may_join_any(task, Join.BATCH):
                 load = self._load_of(task, form)
-                if load <= _LOAD_MAX and self.can_be_step(task):
+                if load <= _LOAD_MAX and self._recipes.can_be_step(task):
                     loads[task] = load
         return loads
 
-    def can_be_step(self, task: int) -> bool:
-        """False for a write, which nothing may repeat, and for a read that may wait: a worker overlaps such tasks."""
-        form = self._table.forms[task]
-        if form is None or form.code.writes:
+    def can_pick(self, task: int) -> bool:
+        """True if a task that joins no batch can take one of several outputs of a batch."""
+        if self._table.forms[task] is None:
             return False
-        if form.code.reads and not all(map(self._is_local, self._table.read_sources(task))):
-            return False
-        return self._recipes.can_be_step(task)
-
-    def _is_local(self, source: object) -> bool:
-        if id(source) not in self._local_sources:
-            is_local = type(source) is np.ndarray or repeat_for(source) is Repeat.TASK
-            self._local_sources[id(source)] = is_local, source
-        return self._local_sources[id(source)][0]
+        facts = self._facts
+        verdict = may_join(ONLY_COMPUTES, facts.of(task), Join.PICK, facts.has_retries, self._table.keys[task])
+        return bool(verdict) and self._recipes.can_be_step(task)
 
     def _load_of(self, task: int, form: Form) -> float:
         code = form.code

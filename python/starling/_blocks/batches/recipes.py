@@ -33,14 +33,14 @@ class Recipes:
         recipe = self._by_form[form]
         if recipe is None:
             return False
-        return recipe.is_known or form.are_variables_immutable or _is_data(self._variables_of(task, recipe))
+        return recipe.preserves_inputs or form.are_variables_immutable or _is_data(self._variables_of(task, recipe))
 
     def step_of(self, task: int, sources: tuple[int, ...]) -> Step:
         """For a task that can be one."""
         recipe = self._by_form[self._table.form_of(task)]
         assert recipe is not None
         variables = self._variables_of(task, recipe)
-        if recipe.is_known:
+        if recipe.preserves_inputs:
             return recipe, sources, variables, None
         node = self._table.node_of(task)
         key = node.fused_key() if type(node) is ChainTask else self._table.keys[task]
@@ -54,15 +54,15 @@ class Recipes:
         constants = [None if at in form.variables else literal for at, literal in enumerate(form.example)]
         if sum(literal.nbytes for literal in constants if type(literal) is np.ndarray) > _LITERAL_BYTES_MAX:
             return None
-        literals = constants if code.is_known else _pickle_constants(constants, has_sources=bool(code.reads))
+        literals = constants if code.preserves_inputs else _pickle_constants(constants, has_sources=bool(code.reads))
         if literals is None:
             return None
         variables = tuple(sorted(form.variables))
         layer = getattr(self._table.node_of(task), "layer", None)
         if type(layer) is ProgramLayer:
-            return Recipe(layer.program, True, code.is_known, literals, variables)
+            return Recipe(layer.program, True, code.preserves_inputs, literals, variables)
         program = Program(code.calls, code.results, private_results=(), size_min=0, compares=False)
-        return Recipe(program.store(), False, code.is_known, literals, variables)
+        return Recipe(program.store(), False, code.preserves_inputs, literals, variables)
 
 
 def _pickle_constants(constants: list[object], has_sources: bool) -> list[Any] | None:

@@ -22,6 +22,7 @@ from starling._blocks.graph.forms import Compiler
 from starling._blocks.graph.table import TaskTable
 from starling._dask_compat.graphs import Alias, GraphNode, Task, TaskRef
 from starling._dask_compat.lazy_tasks import BatchTask
+from starling._declines import OLDER_NODE, note_decline
 from starling._graph.fusion import fusible_keys
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.target import Target
@@ -40,7 +41,10 @@ class _Item(NamedTuple):
 def batch_small_tasks(graph: TaskGraph, target: Target, compiler: Compiler) -> None:
     """Replaces `graph.nodes`, and updates `graph.native`."""
     layer_bytes = find_layer_bytes(graph)
-    if count_small_tasks(graph, layer_bytes) < _SMALL_TASKS_MIN or not target.speaks_v13():
+    if count_small_tasks(graph, layer_bytes) < _SMALL_TASKS_MIN:
+        return
+    if not target.speaks_v13():
+        note_decline(OLDER_NODE)
         return
     fusible = fusible_keys(graph, target)
     if not fusible:
@@ -50,9 +54,7 @@ def batch_small_tasks(graph: TaskGraph, target: Target, compiler: Compiler) -> N
     recipes = Recipes(table)
     loads = Loads(graph, table, sizes, recipes, target.expected_threads)
     kept = set(np.flatnonzero(table.select_keys(graph.kept_keys())).tolist())
-    batches = Grouper(table, sizes, kept, target.is_local).group(
-        loads.find(fusible), functools.cache(loads.can_be_step)
-    )
+    batches = Grouper(table, sizes, kept, target.is_local).group(loads.find(fusible), functools.cache(loads.can_pick))
     if batches:
         _replace_tasks(graph, table, recipes, batches)
 

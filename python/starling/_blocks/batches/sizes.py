@@ -78,7 +78,7 @@ class Sizes:
                 results[task] = (is_chain and self._inner_peak_of(task)) or math.inf
             for source in table.sources[task]:
                 form = table.forms[source]
-                if table.layers[source] not in self._layer_bytes and form is not None and form.code.is_known:
+                if table.layers[source] not in self._layer_bytes and form is not None and form.code.preserves_inputs:
                     results[source] = max(results[source] or 0, self.peak_of(task))
 
 

@@ -15,7 +15,7 @@ from starling._blocks.dispatch import NO_RULE, UNKNOWN_CALL, Dispatcher, label_o
 from starling._blocks.engine.lazy import Lazy
 from starling._blocks.explain import stand_ins
 from starling._blocks.explain.stand_ins import UNKNOWN, signature_of, stand_in_for
-from starling._blocks.graph.purity import is_known_call, parts_of
+from starling._blocks.graph.preserved_inputs import call_preserves_inputs, parts_of
 from starling._blocks.program import Call
 from starling._blocks.rules.declaring import Original
 from starling._dask_compat.known_functions import Access, KnownFunction, Role, record_of
@@ -64,7 +64,7 @@ class Trials:
         """Adds the findings for a call, and returns the stand-in for its result."""
         function = registers[call.function]
         args, kwargs = call.arguments(registers)
-        if not call.is_known:
+        if not call.preserves_inputs:
             trial = _Trial(UNKNOWN, [Finding(label_of(function), Verdict.DECLINED, UNKNOWN_CALL)])
         elif any(registers[operand] is UNKNOWN for operand in call.operands):
             trial = _undecided(function, _UNKNOWN_INPUT)
@@ -168,7 +168,7 @@ class _DryDispatcher(Dispatcher):
         if record is not None and record.access is not Access.NONE:
             return UNKNOWN
         # A decoder may be any function.
-        if not is_known_call(function, 0, (), args[:1]):
+        if not call_preserves_inputs(function, 0, (), args[:1]):
             return UNKNOWN
         if stand_ins.is_foreign([*args, *kwargs.values()]):
             return UNKNOWN

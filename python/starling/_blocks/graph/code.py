@@ -11,9 +11,10 @@ from typing import NamedTuple
 
 import starling._blocks.rules  # noqa: F401 - adds the rules to the records of operators
 from starling._blocks.graph.direct_calls import direct_calls
-from starling._blocks.graph.purity import is_known_call, parts_of
+from starling._blocks.graph.preserved_inputs import call_preserves_inputs, parts_of
 from starling._blocks.program import UNKNOWN_USES, Call
 from starling._dask_compat.flat_tasks import Kind, Structure
+from starling._dask_compat.joins import Facts, Reads, Writes
 from starling._dask_compat.known_functions import Access, Role, record_of
 
 
@@ -23,7 +24,7 @@ class Instruction(NamedTuple):
     keywords: tuple[str, ...]
     role: Role
     """That of the first function that it calls."""
-    is_known: bool
+    preserves_inputs: bool
     """True if it changes no array. Otherwise it may do anything."""
     writes: bool
     is_worthwhile: bool
@@ -44,12 +45,13 @@ class Code:
         return self.input_count + self.literal_count
 
     @functools.cached_property
-    def is_known(self) -> bool:
-        return all(instruction.is_known for instruction in self.instructions)
+    def preserves_inputs(self) -> bool:
+        return all(instruction.preserves_inputs for instruction in self.instructions)
 
     @functools.cached_property
-    def writes(self) -> bool:
-        return any(instruction.writes for instruction in self.instructions)
+    def facts(self) -> Facts:
+        """Only a task can tell what its sources are."""
+        return facts_of(self.instructions)
 
     @functools.cached_property
     def is_worthwhile(self) -> bool:
@@ -73,6 +75,11 @@ class Code:
         return [instruction for instruction in self.instructions if instruction.role is Role.READS_BLOCK]
 
     @functools.cached_property
+    def source_registers(self) -> list[int]:
+        """The first argument of each read."""
+        return [read.operands[1] for read in self.reads]
+
+    @functools.cached_property
     def calls(self) -> tuple[Call, ...]:
         """The instructions as those of a program."""
         users: dict[int, list[int]] = defaultdict(list)
@@ -83,7 +90,7 @@ class Code:
         for register, instruction in enumerate(self.instructions, self.value_count):
             computed = {operand for operand in instruction.operands if operand >= self.value_count}
             released = tuple(operand for operand in computed.difference(self.results) if users[operand][-1] == register)
-            uses = len(users[register]) if instruction.is_known else UNKNOWN_USES
+            uses = len(users[register]) if instruction.preserves_inputs else UNKNOWN_USES
             calls.append(Call(instruction.operands, instruction.keywords, released, uses))
         return tuple(calls)
 
@@ -110,6 +117,19 @@ class Extract(NamedTuple):
     literals: list[int]
 
 
+def facts_of(instructions: Sequence[Instruction]) -> Facts:
+    """A call that may change its inputs counts as unknown, since the compiler looks no further into its arguments."""
+    reads = any(instruction.role is Role.READS_BLOCK for instruction in instructions)
+    writes = any(instruction.writes for instruction in instructions)
+    may_change_inputs = not all(instruction.preserves_inputs for instruction in instructions)
+    return Facts(
+        Reads.ANY_SOURCE if reads else Reads.NOTHING,
+        Writes.IN_PLACE if writes else Writes.NOTHING,
+        is_unknown=may_change_inputs,
+        may_change_inputs=may_change_inputs,
+    )
+
+
 def _renumber(instruction: Instruction, numbers: Mapping[int, int] | Sequence[int]) -> Instruction:
     return instruction._replace(operands=tuple(numbers[at] for at in instruction.operands))
 
@@ -129,20 +149,22 @@ def compile_calls(structure: Structure, input_count: int, literals: Sequence[obj
     for index, (call, keywords) in direct_calls(structure, literals).items():
         operands = list(map(structure.resolve, call))
         function, *given = (literals[at] for kind, at in operands if kind == Kind.LITERAL)
-        is_known = is_known_call(function, len(operands) - len(keywords) - 1, keywords, given)
+        preserves_inputs = call_preserves_inputs(function, len(operands) - len(keywords) - 1, keywords, given)
         numbers = tuple(registers[operand] for operand in operands)  # type: ignore[index]
-        instructions.append(_describe(function, numbers, keywords, is_known))
+        instructions.append(_describe(function, numbers, keywords, preserves_inputs))
         registers[Kind.CALL, index] = len(registers)
     result = registers[structure.resolve(structure.result)]  # type: ignore[index]
     return Code(input_count, len(literals), tuple(instructions), (result,))
 
 
-def _describe(function: object, operands: tuple[int, ...], keywords: tuple[str, ...], is_known: bool) -> Instruction:
+def _describe(
+    function: object, operands: tuple[int, ...], keywords: tuple[str, ...], preserves_inputs: bool
+) -> Instruction:
     records = [record_of(part.function) for part in parts_of(function)]
     role = records[0].role if records[0] else Role.OTHER
     writes = any(record and record.access is Access.WRITES for record in records)
     has_rule = any(record and record.rule and record.rule.is_worthwhile for record in records)
-    return Instruction(operands, keywords, role, is_known, writes, is_worthwhile=is_known and has_rule)
+    return Instruction(operands, keywords, role, preserves_inputs, writes, is_worthwhile=preserves_inputs and has_rule)
 
 
 def join_codes(wiring: Sequence[Wired], order: Iterable[int], outputs: Sequence[int], input_count: int) -> Code:

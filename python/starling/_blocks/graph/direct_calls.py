@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from starling._dask_compat.flat_tasks import Call, Kind, Operand, Structure
+from starling._dask_compat.flat_tasks import FlatCall, Kind, Operand, Structure
 from starling._dask_compat.known_functions import known_name
 
 _CONTAINERS: Final = ("dask:NestedContainer.to_container", "dask:_identity_cast")
 
 
-def direct_calls(structure: Structure, literals: Sequence[object]) -> dict[int, Call]:
+def direct_calls(structure: Structure, literals: Sequence[object]) -> dict[int, FlatCall]:
     """The calls of a task by their indices, in the order of their runs."""
     calls = {index: structure.calls[index] for index in structure.call_order()}
     for index, (operands, keywords) in list(calls.items()):

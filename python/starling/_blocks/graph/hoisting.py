@@ -13,10 +13,12 @@ from typing import Any, Final
 
 import numpy as np
 
-from starling._blocks.graph.code import Code, Extract
+from starling._blocks.graph.code import Code, Extract, facts_of
 from starling._blocks.graph.forms import Form
-from starling._blocks.graph.outcomes import RepeatableReads, number_outcomes
+from starling._blocks.graph.outcomes import number_outcomes
 from starling._blocks.graph.table import TaskTable
+from starling._blocks.graph.task_facts import TaskFacts
+from starling._dask_compat.joins import ONLY_COMPUTES, Facts, Join, may_join
 from starling._dask_compat.known_functions import Role
 from starling._graph.graph import Key
 
@@ -25,20 +27,22 @@ _SHARING_MIN: Final = 4
 _COSTLY_ROLES: Final = (Role.READS_BLOCK, Role.FACTORIZES)
 
 
-def hoist_invariants(table: TaskTable, fusible: set[Key], reads: RepeatableReads, has_separate_outcomes: bool) -> None:
+def hoist_invariants(table: TaskTable, fusible: set[Key], facts: TaskFacts, has_separate_outcomes: bool) -> None:
     """Moves what the tasks of a layer share to new tasks."""
-    candidates = {form: found for form in table.distinct_forms() if (found := _find_candidates(form))}
+    candidates: dict[Form, dict[int, frozenset[int]]] = {}
+    for form in table.distinct_forms():
+        if _may_hoist(form.code, facts.has_retries) and (registers := _find_candidates(form)):
+            candidates[form] = registers
     if not candidates:
         return
-    outcomes = (
-        number_outcomes(table.sources, table.traverse().order, set(table.wanted)) if has_separate_outcomes else []
-    )
+    outcomes = []
+    if has_separate_outcomes:
+        outcomes = number_outcomes(table.sources, table.traverse().order, set(table.wanted))
     groups: dict[Hashable, list[int]] = defaultdict(list)
     for task in np.flatnonzero(table.select_forms(candidates)).tolist():
         if table.keys[task] in fusible:
-            # If the read of a known source fails, the same read of each future could have failed. An object of the user
-            # may fail only once, so different futures do not share its reads.
-            outcome = outcomes[task] if outcomes and not reads.are_repeatable(task) else None
+            # A task that may not share with those of other futures gets a group for its own.
+            outcome = outcomes[task] if outcomes and not _may_hoist_for_futures(task, facts) else None
             groups[table.layers[task], table.forms[task], outcome].append(task)
     for number, members in enumerate(groups.values()):
         if len(members) >= _SHARING_MIN:
@@ -49,8 +53,6 @@ def hoist_invariants(table: TaskTable, fusible: set[Key], reads: RepeatableReads
 def _find_candidates(form: Form) -> dict[int, frozenset[int]]:
     """The costly registers that tasks might share, each with the inputs and variables that decide its value."""
     code = form.code
-    if not _may_hoist(code):
-        return {}
     unique = {code.input_count + at for at in form.unique_variables}
     deciding: list[frozenset[int]] = []
     for register in range(code.value_count):
@@ -64,12 +66,19 @@ def _find_candidates(form: Form) -> dict[int, frozenset[int]]:
     return {register: deciding[register] for register in costly if unique.isdisjoint(deciding[register])}
 
 
-def _may_hoist(code: Code) -> bool:
+def _may_hoist(code: Code, has_retries: bool) -> bool:
+    """The last instruction gives the task's own result, and so stays. It may be a write."""
     inner = code.instructions[:-1]
-    # Nothing moves ahead of a write.
-    if not code.is_known or any(instruction.writes for instruction in inner):
+    if not any(instruction.role in _COSTLY_ROLES for instruction in inner):
         return False
-    return any(instruction.role in _COSTLY_ROLES for instruction in inner)
+    remaining = Facts(may_change_inputs=code.facts.may_change_inputs)
+    return bool(may_join(facts_of(inner), remaining, Join.HOISTED, has_retries))
+
+
+def _may_hoist_for_futures(task: int, facts: TaskFacts) -> bool:
+    """For a task whose code may be hoisted from, so that only its sources are in question."""
+    hoisted = Facts(reads=facts.of(task).reads)
+    return bool(may_join(hoisted, ONLY_COMPUTES, Join.HOISTED_FOR_FUTURES, facts.has_retries))
 
 
 class _Group:

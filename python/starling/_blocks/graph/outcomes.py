@@ -1,4 +1,4 @@
-"""Finds the tasks that the same futures need, and the reads that nobody can count.
+"""Finds the tasks that the same futures need.
 
 Tasks that run as one fail, wait and are cancelled together. That is invisible only if each future that needs one of
 them needs all of them.
@@ -8,9 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from typing import Final
-
-from starling._blocks.graph.table import TaskTable
-from starling._dask_compat.sources import Repeat, class_name, repeat_for
 
 _NOT_NEEDED: Final = -1
 
@@ -37,22 +34,3 @@ def number_outcomes(sources: Sequence[Sequence[int]], order: Sequence[int], futu
             elif numbers[source] != number:
                 needed_by.setdefault(source, {numbers[source]}).add(number)
     return numbers
-
-
-class RepeatableReads:
-    """Examines each source once."""
-
-    def __init__(self, table: TaskTable) -> None:
-        self._table = table
-        # Each entry keeps its source alive, so that the id stays its own.
-        self._by_id: dict[int, tuple[bool, object]] = {}
-
-    def are_repeatable(self, task: int) -> bool:
-        """True if it is known to make no difference how often the task's reads run."""
-        return all(map(self._is_repeatable, self._table.read_sources(task)))
-
-    def _is_repeatable(self, source: object) -> bool:
-        if id(source) not in self._by_id:
-            is_safe = class_name(source) == "numpy.ndarray" or repeat_for(source) is not Repeat.NOTHING
-            self._by_id[id(source)] = is_safe, source
-        return self._by_id[id(source)][0]

@@ -1,7 +1,6 @@
 """Decides which tasks of arrays run as one.
 
-With fusion, each future has an outcome, and each store gets writes, that it could have had without fusion. So only
-tasks that the same futures need are joined, and none that writes or has an unknown function.
+Only tasks that the same futures need are joined, and only those that `may_join` allows in a region.
 """
 
 from __future__ import annotations
@@ -11,11 +10,13 @@ import itertools
 
 import numpy as np
 
-from starling._blocks.graph.forms import Compiler
+from starling._blocks.graph.forms import Compiler, Form
 from starling._blocks.graph.hoisting import hoist_invariants
-from starling._blocks.graph.outcomes import RepeatableReads, number_outcomes
+from starling._blocks.graph.outcomes import number_outcomes
 from starling._blocks.graph.regions import find_regions
 from starling._blocks.graph.table import Edges, Mask, Numbers, TaskTable
+from starling._blocks.graph.task_facts import TaskFacts
+from starling._dask_compat.joins import Join
 from starling._graph.graph import Key, TaskGraph
 
 
@@ -43,20 +44,15 @@ def plan_fusion(graph: TaskGraph, fusible: set[Key], compiler: Compiler) -> Fusi
     """Only the `fusible` tasks may run as a part of another."""
     table = TaskTable(graph, compiler)
     given_count = len(table)
-    reads = RepeatableReads(table)
-    hoist_invariants(table, fusible, reads, graph.has_separate_outcomes)
+    facts = TaskFacts(table, graph.has_retries)
+    hoist_invariants(table, fusible, facts, graph.has_separate_outcomes)
     forms = table.distinct_forms()
     edges = Edges.of(table.sources)
 
     is_kept = table.select_keys(graph.kept_keys())
     is_kept[given_count:] = True
     is_end = is_kept | _find_borders(table, edges) if graph.has_separate_outcomes else is_kept
-    # The retry of a region would repeat its write, or read what that has already changed.
-    is_mergeable = table.select_forms(form for form in forms if form.code.is_known and not form.code.writes)
-    is_mergeable &= table.select_keys(fusible)
-    if graph.has_retries:
-        for task in np.flatnonzero(is_mergeable).tolist():
-            is_mergeable[task] = reads.are_repeatable(task)
+    is_mergeable = _find_mergeable(table, fusible, facts)
     regions = find_regions(table, edges, is_mergeable, is_end, graph.block_bytes // 4)
 
     owners = _number_owners(len(table), regions)
@@ -71,6 +67,22 @@ def plan_fusion(graph: TaskGraph, fusible: set[Key], compiler: Compiler) -> Fusi
     is_program[edges.readers[edges.sources >= given_count]] = True
     hoisted_count = len(table) - given_count
     return FusionPlan(table, hoisted_count, regions, owners, crossings, is_kept, is_exported, is_merged, is_program)
+
+
+def _find_mergeable(table: TaskTable, fusible: set[Key], facts: TaskFacts) -> Mask:
+    is_mergeable = table.select_keys(fusible)
+    verdicts: dict[Form | None, bool] = {None: False}
+    for task in np.flatnonzero(is_mergeable).tolist():
+        form = table.forms[task]
+        verdict = verdicts.get(form)
+        if verdict is None:
+            verdict = bool(facts.may_join_any(task, Join.REGION))
+            # The tasks of a form differ only in their sources, which matter only to a retry.
+            if not (facts.has_retries and table.form_of(task).code.reads):
+                verdicts[form] = verdict
+        if not verdict:
+            is_mergeable[task] = False
+    return is_mergeable
 
 
 def _find_borders(table: TaskTable, edges: Edges) -> Mask:

@@ -92,7 +92,7 @@ def _describe_tasks(table: TaskTable, edges: Edges, is_mergeable: Mask, is_end: 
 def _add_forks(tasks: _Tasks) -> _Tasks:
     """Puts a *fork* after each block of an unknown function that only known ones take. It stands for an identity, so
     the consumers form a region with each other, although the block's own task stays outside."""
-    unknown = {form for form in set(tasks.forms) if form is not None and not form.code.is_known}
+    unknown = {form for form in set(tasks.forms) if form is not None and not form.code.preserves_inputs}
     if not unknown:
         return tasks
     count = len(tasks.sources)

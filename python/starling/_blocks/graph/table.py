@@ -126,8 +126,7 @@ class TaskTable:
         """What each read of a task reads from, or `None` if that is computed."""
         form = self.form_of(task)
         found = []
-        for read in form.code.reads:
-            register = read.operands[1]
+        for register in form.code.source_registers:
             at = register - form.code.input_count
             if at < 0:
                 node = self._nodes.get(self.key_of(self.inputs[task][register]))

@@ -56,7 +56,7 @@ class Analysis:
         self._dtypes: dict[int, np.dtype[Any]] = {}
 
     def add(self, register: int, call: Call) -> None:
-        bound = self._bind(call) if call.is_known else None
+        bound = self._bind(call) if call.preserves_inputs else None
         if bound is None:
             return
         # These come from arguments of another form.

@@ -56,7 +56,7 @@ def _count_calls_through_last_selection(program: Program, values: Sequence[objec
     for count in range(len(program.calls), 0, -1):
         call = program.calls[count - 1]
         takes_result = max(call.operands) >= len(values)
-        if call.is_known and takes_result and known_name(values[call.function]) in SELECTIONS:
+        if call.preserves_inputs and takes_result and known_name(values[call.function]) in SELECTIONS:
             return count
     return 0
 
@@ -146,7 +146,7 @@ class _Builder:
         for register, (call, operands) in enumerate(zip(self._calls, operands_of, strict=True), len(self.values)):
             computed = {operand for operand in operands if operand >= len(self.values)}.difference(results)
             released = tuple(operand for operand in computed if users[operand][-1] == register)
-            use_count = len(users[register]) if call.is_known else UNKNOWN_USES
+            use_count = len(users[register]) if call.preserves_inputs else UNKNOWN_USES
             calls.append(call._replace(operands=operands, released=released, uses=use_count))
         private_results = tuple(map(self._final_result, program.private_results))
         return program._replace(calls=tuple(calls), results=results, private_results=private_results)

@@ -15,9 +15,8 @@ from typing import Final, NamedTuple
 
 from starling._blocks.unknown.tasks import Tasks
 from starling._dask_compat.graphs import INLINE_BYTES_MAX, DataNode
-from starling._dask_compat.known_functions import Access
+from starling._dask_compat.joins import ONLY_COMPUTES, READS_ANY_SOURCE, UNKNOWN_FUNCTION, Facts, Join, may_join
 from starling._graph.graph import Key, layer_of
-from starling._graph.retry_safety import may_follow_unknown
 
 _STEPS_MAX: Final = 12
 """On each side of the unknown step."""
@@ -33,8 +32,8 @@ class Group(NamedTuple):
     steps: list[Key]
     """In the order in which they run. The last gives the output."""
     unknown: Key
-    may_read_first: bool
-    """True if a read may precede the unknown step in its task."""
+    join: Join
+    """How earlier steps relate to the unknown one."""
 
 
 class Grouper:
@@ -59,25 +58,29 @@ class Grouper:
         later = self._find_later(unknown)
         choices = [[unknown, *later], [unknown]] if later else [[unknown]]
         for members in choices:
-            may_read = self._may_read_first(members)
-            for steps in [*self._find_earlier(members, may_read), *members], members:
-                group = Group(steps, unknown, may_read)
+            join = Join.AROUND_UNKNOWN if self._bypasses_unknown(members) else Join.BEFORE_UNKNOWN
+            for steps in [*self._find_earlier(members, join), *members], members:
+                group = Group(steps, unknown, join)
                 if self._is_chain(steps) or not self._waits_no_longer(group) or self._copies_too_much(group):
                     continue
-                return group if self._tasks.describe(unknown) else None
+                # So far its layer has stood for it, but this task may also write.
+                facts = self._tasks.facts_of(unknown)
+                return group if self._may_join(facts, ONLY_COMPUTES, Join.AFTER_UNKNOWN, unknown) else None
         return None
 
-    def _may_read_first(self, members: list[Key]) -> bool:
-        """The unknown function may change a source before it fails. Neither its retry nor a later step that takes the
-        same block must see that."""
+    def may_follow_read(self, group: Group) -> bool:
+        """True if `fuse_tasks` may still put a read before the group."""
+        return self._may_join(READS_ANY_SOURCE, UNKNOWN_FUNCTION, group.join, group.unknown)
+
+    def _may_join(self, earlier: Facts, later: Facts, join: Join, key: Key) -> bool:
+        return bool(may_join(earlier, later, join, self._graph.has_retries, key))
+
+    def _bypasses_unknown(self, members: list[Key]) -> bool:
+        """True if a step after the unknown one takes a block that does not come from it."""
         for step in members[1:]:
             if not all(source in members or self._is_everywhere(source) for source in self._tasks.inputs[step]):
-                return False
-        return not self._graph.has_retries
-
-    def _access_if_known(self, key: Key) -> Access | None:
-        described = self._tasks.describe(key) if key in self._available else None
-        return described.access if described is not None and described.is_known else None
+                return True
+        return False
 
     def _find_later(self, unknown: Key) -> list[Key]:
         """The dependents up to the first one in which all paths meet, or none."""
@@ -94,22 +97,21 @@ class Grouper:
             # With one task of each layer, a group stays within its block.
             if self._gathers(key) or any(key[0] == step[0] for step in later):
                 break
-            access = self._access_if_known(key)
-            if access is None or not may_follow_unknown(self._graph, key, access):
+            if not self._may_join(UNKNOWN_FUNCTION, self._tasks.facts_of(key), Join.AFTER_UNKNOWN, key):
                 break
             later.append(key)
             if not pending:
                 return later
         return []
 
-    def _find_earlier(self, members: list[Key], may_read: bool) -> list[Key]:
+    def _find_earlier(self, members: list[Key], join: Join) -> list[Key]:
         """The known tasks that only these members need, each after its inputs."""
         tasks = self._tasks
         steps = list(members)
         for step in steps:
             if not self._gathers(step):
                 for source in tasks.inputs[step]:
-                    if len(steps) < len(members) + _STEPS_MAX and self._may_precede(source, steps, may_read):
+                    if len(steps) < len(members) + _STEPS_MAX and self._may_precede(source, steps, join):
                         steps.append(source)
         earlier = []
         for step in steps[len(members) :]:
@@ -124,13 +126,12 @@ class Grouper:
         """The names break ties, so that the groups of a layer are alike."""
         return self._tasks.depths[key], str(key[0])
 
-    def _may_precede(self, key: Key, steps: list[Key], may_read: bool) -> bool:
+    def _may_precede(self, key: Key, steps: list[Key], join: Join) -> bool:
         if key not in self._available or key in self._kept or any(key[0] == step[0] for step in steps):
             return False
         if not all(dependent in steps for dependent in self._tasks.dependents[key]):
             return False
-        access = self._access_if_known(key)
-        return access is Access.NONE or (access is Access.READS and may_read)
+        return self._may_join(self._tasks.facts_of(key), UNKNOWN_FUNCTION, join, key)
 
     def _gathers(self, key: Key) -> bool:
         sources = self._tasks.inputs[key]

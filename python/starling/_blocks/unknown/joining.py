@@ -12,11 +12,12 @@ from starling._blocks.unknown.grouping import Group, Grouper
 from starling._blocks.unknown.tasks import Tasks
 from starling._dask_compat.flat_tasks import FlatTask, Pattern
 from starling._dask_compat.graphs import Task, TaskRef
+from starling._declines import OLDER_NODE, note_decline
+from starling._graph.call_lists import compile_pattern
 from starling._graph.fusion import fusible_keys
 from starling._graph.graph import Key, TaskGraph
-from starling._graph.programs import compile_pattern
 from starling._graph.target import Target
-from starling._protocol.fused_steps import BranchStep, Program, run_branches
+from starling._protocol.fused_steps import BranchStep, CallList, run_branches
 
 
 def join_neighbors(graph: TaskGraph, target: Target) -> None:
@@ -25,8 +26,12 @@ def join_neighbors(graph: TaskGraph, target: Target) -> None:
     layers = tasks.unknown_layers()
     if not layers:
         return
-    groups = Grouper(tasks, fusible_keys(graph, target)).find_groups(layers)
-    if not groups or not target.speaks_v13():
+    grouper = Grouper(tasks, fusible_keys(graph, target))
+    groups = grouper.find_groups(layers)
+    if not groups:
+        return
+    if not target.speaks_v13():
+        note_decline(OLDER_NODE)
         return
     joiner = _Joiner(tasks)
     joined = {}
@@ -34,7 +39,7 @@ def join_neighbors(graph: TaskGraph, target: Target) -> None:
     for group in groups:
         joined[group.steps[-1]] = joiner.join(group)
         inner_steps.update(group.steps[:-1])
-        if not group.may_read_first:
+        if not grouper.may_follow_read(group):
             graph.chain_ends.update(joined[group.steps[-1]].dependencies)
         if not graph.native.isdisjoint(group.steps):
             graph.native.add(group.steps[-1])
@@ -54,9 +59,8 @@ class _Joiner:
         flat_tasks = []
         outer: dict[Key, None] = {}
         for key in group.steps:
-            described = self._tasks.describe(key)
-            assert described is not None
-            task = described.task._replace(inputs=tuple(map(graph.resolve, described.task.inputs)))
+            task = self._tasks.flattened[key]
+            task = task._replace(inputs=tuple(map(graph.resolve, task.inputs)))
             flat_tasks.append(task)
             outer.update((source, None) for source in task.inputs if source not in group.steps)
         numbers = {key: number for number, key in enumerate([*outer, *group.steps])}
@@ -108,9 +112,9 @@ def _wire(
     return tuple(steps)
 
 
-def _compile(task: FlatTask) -> Program:
+def _compile(task: FlatTask) -> CallList:
     """All literals stay arguments of the task, where the other passes look for its functions and sources."""
-    program = compile_pattern(Pattern(task, tuple(range(len(task.literals)))))
-    assert program is not None
-    _, initial, calls, result = program
+    call_list = compile_pattern(Pattern(task, tuple(range(len(task.literals)))))
+    assert call_list is not None
+    _, initial, calls, result = call_list
     return (), initial, calls, result

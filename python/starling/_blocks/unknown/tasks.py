@@ -5,24 +5,16 @@ from __future__ import annotations
 import functools
 from collections import Counter, defaultdict
 from collections.abc import Collection, Hashable
-from typing import NamedTuple
 
+from starling._blocks.graph.preserved_inputs import call_preserves_inputs
 from starling._blocks.graph.program_layers import ProgramLayer
-from starling._blocks.graph.purity import is_known_call
 from starling._blocks.program import Program, run_program
 from starling._dask_compat.flat_tasks import FlatTask, Kind, flatten_task
 from starling._dask_compat.graphs import TASK_CLASSES, Alias
-from starling._dask_compat.known_functions import Access
+from starling._dask_compat.joins import UNEXAMINED, Facts
 from starling._dask_compat.lazy_tasks import LayerTask, LazyTask
-from starling._dask_compat.task_access import AccessFinder
 from starling._graph.graph import Key, TaskGraph, layer_of
-
-
-class Described(NamedTuple):
-    task: FlatTask
-    access: Access
-    is_known: bool
-    """True if it changes none of its inputs."""
+from starling._graph.step_facts import StepFacts
 
 
 class Tasks:
@@ -30,37 +22,38 @@ class Tasks:
 
     def __init__(self, graph: TaskGraph) -> None:
         self.graph = graph
-        self._accesses = AccessFinder()
-        self._described: dict[Key, Described | None] = {}
+        self._step_facts = StepFacts(graph)
+        self._facts: dict[Key, Facts] = {}
+        self.flattened: dict[Key, FlatTask] = {}
+        """The examined tasks, except those of an unknown form."""
 
-    def describe(self, key: Key) -> Described | None:
-        """`None` for a task that writes, or whose form is not known."""
-        if key not in self._described:
-            self._described[key] = self._describe(key)
-        return self._described[key]
+    def facts_of(self, key: Key) -> Facts:
+        if key not in self._facts:
+            self._facts[key] = self._examine(key)
+        return self._facts[key]
 
-    def _describe(self, key: Key) -> Described | None:
+    def _examine(self, key: Key) -> Facts:
         node = self.graph.nodes.get(key)
         if not isinstance(node, TASK_CLASSES) or node.block_fusion:
-            return None
+            return UNEXAMINED
         task = flatten_task(node.expand() if isinstance(node, LazyTask) else node)
         if task is None:
-            return None
-        access = self._accesses.of_value(task.literals)
-        if access is Access.WRITES:
-            return None
-        return Described(task, access, access is not Access.UNKNOWN and _changes_nothing(task))
+            return UNEXAMINED
+        self.flattened[key] = task
+        facts = self._step_facts.of_flat(key, task)
+        if facts.may_change_inputs or _preserves_inputs(task):
+            return facts
+        return facts._replace(may_change_inputs=True)
 
     def unknown_layers(self) -> set[Hashable]:
         """One task stands for its layer. That only chooses where to look: each step of a group is examined."""
         examples = {key[0]: key for key in self.graph.nodes if type(key) is tuple and key}
         layers = set()
         for layer, key in examples.items():
-            if _is_known_program(self.graph.nodes[key]):
-                continue
-            described = self.describe(key)
-            if described is not None and not described.is_known:
-                layers.add(layer)
+            if not _is_known_program(self.graph.nodes[key]):
+                facts = self.facts_of(key)
+                if facts.may_change_inputs and not facts.writes:
+                    layers.add(layer)
         return layers
 
     @functools.cached_property
@@ -102,17 +95,17 @@ class Tasks:
 
 def _is_known_program(node: object) -> bool:
     """A grouped reduction has thousands of such layers, whose calls the compiler has examined already."""
-    return type(node) is LayerTask and isinstance(node.layer, ProgramLayer) and node.layer.code.is_known
+    return type(node) is LayerTask and isinstance(node.layer, ProgramLayer) and node.layer.code.preserves_inputs
 
 
-def _changes_nothing(task: FlatTask) -> bool:
+def _preserves_inputs(task: FlatTask) -> bool:
     for call, keywords in task.structure.calls:
         operands = map(task.structure.resolve, call)
         function, *literals = (task.literals[number] for kind, number in operands if kind == Kind.LITERAL)
         if function is run_program:
-            is_known = all(inner.is_known for inner in Program.load(literals[0]).calls)
+            preserves_inputs = all(inner.preserves_inputs for inner in Program.load(literals[0]).calls)
         else:
-            is_known = is_known_call(function, len(call) - len(keywords) - 1, keywords, literals)
-        if not is_known:
+            preserves_inputs = call_preserves_inputs(function, len(call) - len(keywords) - 1, keywords, literals)
+        if not preserves_inputs:
             return False
     return True

@@ -21,6 +21,7 @@ _register(
     "dask:apply",
     "dask:identity",
     "dask:itemgetter",
+    "operator:itemgetter",
 )
 
 # Bags.
@@ -174,7 +175,11 @@ _register(
     "starling:categories_to_arrow",
     "starling:frame_to_arrow",
     "starling:mark_intermediate",
+    "starling:read_bundle",
+    "starling:read_items",
+    "starling:read_targets",
     "starling:real_dtypes_to_arrow",
+    "starling:shuffle_read",
     "starling:shuffle_write",
     "starling:to_arrow",
 )

@@ -1,4 +1,8 @@
-"""Tells the calls that are known to change no array. Only those get lazy blocks, or share arrays with other tasks."""
+"""Tells the calls that *preserve their inputs*: they are known to change no array.
+
+Only those get lazy blocks, or share arrays with other steps. A record does not suffice, since many known functions take
+an output as an argument, or a function of the user.
+"""
 
 from __future__ import annotations
 
@@ -34,42 +38,42 @@ def parts_of(function: Any) -> Iterator[Part]:
         yield Part(function, (), {})
 
 
-def is_known_call(function: object, count: int, keywords: Sequence[str], literals: Sequence[object]) -> bool:
+def call_preserves_inputs(function: object, count: int, keywords: Sequence[str], literals: Sequence[object]) -> bool:
     """For a call with `count` positional arguments. `literals` are those of its arguments that no task computes."""
-    if not _CHANGING_KEYWORDS.isdisjoint(keywords) or not all(map(_is_known_value, literals)):
+    if not _CHANGING_KEYWORDS.isdisjoint(keywords) or not all(map(_is_harmless_value, literals)):
         return False
     first, *later = parts_of(function)
     if "copy" in keywords and _may_work_in_place(first.function):
         return False
     record = record_of(first.function)
     if record is None:
-        return _is_known_value(function)
+        return _is_harmless_value(function)
     if record.name == "dask:apply" and not first.args and not later:
         # Its keywords are computed, and may name an output. But this function, with which scans start, has none.
         return bool(literals) and known_name(literals[0]) == "numpy:full_like"
     if record.access is Access.WRITES:
         # Other targets may keep the block, or change it.
         writes_zarr = any(type(literal).__module__.startswith("zarr.") for literal in literals)
-        return writes_zarr and not record.changes_arguments and not later and _has_known_arguments(first)
+        return writes_zarr and not record.changes_arguments and not later and _has_harmless_arguments(first)
     count_max = first.function.nin if record.name == UFUNC else record.positional_max
     if count_max is not None and len(first.args) + count > count_max:
         return False
-    return _is_known_value(function)
+    return _is_harmless_value(function)
 
 
-def _is_known_value(value: Any) -> bool:
+def _is_harmless_value(value: Any) -> bool:
     """False if the value has a function that may change an array, or write."""
     kind = type(value)
     if kind in (tuple, list, dict):
-        return all(map(_is_known_value, value.values() if kind is dict else value))
+        return all(map(_is_harmless_value, value.values() if kind is dict else value))
     if kind.__name__ == "Aggregation" and kind.__module__ == "flox.aggregations":
         return all(map(_is_of_flox, vars(value).values()))
     if not callable(value):
         return True
-    return all(_is_known_function(part.function) and _has_known_arguments(part) for part in parts_of(value))
+    return all(_is_harmless_function(part.function) and _has_harmless_arguments(part) for part in parts_of(value))
 
 
-def _is_known_function(function: object) -> bool:
+def _is_harmless_function(function: object) -> bool:
     if isinstance(function, type) and function.__module__.partition(".")[0] in ("builtins", "numpy"):
         return True
     record = record_of(function)
@@ -81,10 +85,10 @@ def _may_work_in_place(function: object) -> bool:
     return known_name(function) != "dask:astype"
 
 
-def _has_known_arguments(part: Part) -> bool:
+def _has_harmless_arguments(part: Part) -> bool:
     if part.keywords.get("copy", True) is not True and _may_work_in_place(part.function):
         return False
-    return _CHANGING_KEYWORDS.isdisjoint(part.keywords) and _is_known_value((*part.args, *part.keywords.values()))
+    return _CHANGING_KEYWORDS.isdisjoint(part.keywords) and _is_harmless_value((*part.args, *part.keywords.values()))
 
 
 def _is_of_flox(attribute: object) -> bool:

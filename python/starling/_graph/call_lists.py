@@ -1,4 +1,4 @@
-"""Compiles the pattern of a layer into a program for `fused_steps.run_template`, which describes the format."""
+"""Compiles the pattern of a layer into a call list for `fused_steps.run_template`, which describes the format."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from toolz import curry  # type: ignore[import-untyped]
 from starling._dask_compat.flat_tasks import Kind, Operand, Pattern
 from starling._protocol import call_format, function_pickles, fused_steps, serialization
 from starling._protocol.call_format import PickledFunction
-from starling._protocol.fused_steps import Program
+from starling._protocol.fused_steps import CallList
 from starling._protocol.load_hooks import may_load_slowly
 from starling._protocol.portable_functions import PortableFunction
 from starling._protocol.reducers import LoadsAs
@@ -21,7 +21,7 @@ from starling._protocol.reducers import LoadsAs
 _CACHEABLE_BYTES_MAX: Final = 64 * 1024
 
 
-def compile_pattern(pattern: Pattern) -> Program | None:
+def compile_pattern(pattern: Pattern) -> CallList | None:
     """`None` if a literal contains a future."""
     structure, literals, inputs = pattern.example
     constants = sorted(set(range(len(literals))).difference(pattern.variables))
@@ -54,12 +54,12 @@ class _SlowPieces(list[bytes]):
     """The pickle of literals that may be slow to load."""
 
 
-def _preload(program: Program) -> Any:
+def _preload(call_list: CallList) -> Any:
     """Makes slow literals load with the template, of which each task then gets a copy from its process's cache. They
-    load again for each use of the program, since steps share no argument."""
-    pieces, initial, *others = program
+    load again for each use of the call list, since steps share no argument."""
+    pieces, initial, *others = call_list
     if type(pieces) is not _SlowPieces:
-        return program
+        return call_list
     loaded = LoadsAs(serialization.loads, [pieces[0], *(LoadsAs(bytearray, piece) for piece in pieces[1:])])
     return [], LoadsAs(operator.add, LoadsAs(tuple, LoadsAs(operator.getitem, loaded, 0)), initial), *others
 
@@ -102,9 +102,9 @@ def _is_pickled_by_name(value: Any) -> bool:
 
 def pickle_template(steps: list[Any]) -> PickledFunction:
     """The function that runs these steps."""
-    steps = [(name, sources, list(map(_preload, programs))) for name, sources, programs in steps]
+    steps = [(name, sources, list(map(_preload, chain))) for name, sources, chain in steps]
     pickled = serialization.dumps_by_value(LoadsAs(functools.partial, fused_steps.run_template, steps))
-    has_state = any(isinstance(program[1], LoadsAs) for _, _, programs in steps for program in programs)
+    has_state = any(isinstance(call_list[1], LoadsAs) for _, _, chain in steps for call_list in chain)
     function = PickledFunction("dask", pickled, len(pickled) <= _CACHEABLE_BYTES_MAX and not has_state)
     function.compress()
     return function

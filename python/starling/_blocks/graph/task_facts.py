@@ -1,0 +1,60 @@
+"""Finds the `Facts` of the tasks of a table: those of their code, and what they read from."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+
+from starling._blocks.graph.table import TaskTable
+from starling._dask_compat.joins import Facts, Join, Reads, Verdict, may_join
+from starling._dask_compat.sources import Repeat, class_name, repeat_for
+
+
+class TaskFacts:
+    """For the tasks that have forms. Examines each source once."""
+
+    def __init__(self, table: TaskTable, has_retries: bool) -> None:
+        self._table = table
+        self.has_retries = has_retries
+        self._by_reads: dict[Hashable, Facts] = {}
+        # Each entry keeps its source alive, so that the id stays its own.
+        self._by_source: dict[int, tuple[Reads, object]] = {}
+
+    def may_join_any(self, task: int, join: Join) -> Verdict:
+        """Whether the task may join all others for which this is true."""
+        facts = self.of(task)
+        return may_join(facts, facts, join, self.has_retries, self._table.keys[task])
+
+    def of(self, task: int) -> Facts:
+        form = self._table.forms[task]
+        assert form is not None
+        code = form.code
+        if not code.reads:
+            return code.facts
+        # The tasks of a form mostly have the same sources, which are then constant literals or the same inputs.
+        entry: list[Hashable] = [form]
+        for register in code.source_registers:
+            if register < code.input_count:
+                entry.append(self._table.inputs[task][register])
+            elif register - code.input_count in form.variables:
+                return self._examine(task, code.facts)
+        key = tuple(entry)
+        if key not in self._by_reads:
+            self._by_reads[key] = self._examine(task, code.facts)
+        return self._by_reads[key]
+
+    def _examine(self, task: int, facts: Facts) -> Facts:
+        reads = Reads.NOTHING
+        for source in self._table.read_sources(task):
+            if id(source) not in self._by_source:
+                self._by_source[id(source)] = _classify(source), source
+            reads = max(reads, self._by_source[id(source)][0])
+        return facts._replace(reads=reads)
+
+
+def _classify(source: object) -> Reads:
+    if class_name(source) == "numpy.ndarray":
+        return Reads.LOCAL
+    repeat = repeat_for(source)
+    if repeat is Repeat.NOTHING:
+        return Reads.ANY_SOURCE
+    return Reads.LOCAL if repeat is Repeat.TASK else Reads.REMOTE
