@@ -19,7 +19,7 @@ from starling import _os
 from starling._clusters.deploy import connecting, program
 from starling._clusters.deploy.companion import Companion
 from starling._clusters.deploy.devices import Devices, device_arguments
-from starling._clusters.deploy.program import IMPORTS_VARIABLE, Program, shared_imports
+from starling._clusters.deploy.program import IMPORTS_VARIABLE, ClientProgram, shared_imports
 from starling._clusters.deploy.program import LOCAL_DIRECTORY as LOCAL_DIRECTORY
 from starling._core import open_clients
 from starling._core.event_loop import awaitable, blocking
@@ -185,7 +185,7 @@ class LocalCluster(Cluster):
             arguments.append("--shared")
         arguments += ["--workers", str(workers), *device_options]
         self._preload = Preload.of(preload, preload_argv)
-        self._program = Program.of_this_process(env.get("PYTHONPATH", "")) if self.processes else None
+        self._program = ClientProgram.of_this_process(env.get("PYTHONPATH", "")) if self.processes else None
         environment = self._preload.environment() | dask_config.worker_environment(settings)
         if self._program is not None:
             environment |= self._program.environment()

@@ -13,7 +13,7 @@ from starling._core.task_context import OBSERVE_VARIABLE
 from starling._resume.description import describe
 from starling._resume.hooks import launcher
 from starling._resume.journal_run import JournalRun, Options
-from starling._resume.manifest import Program
+from starling._resume.manifest import ProgramIdentity
 from starling._resume.summary import announce
 from starling.errors import ResumeError
 
@@ -38,7 +38,7 @@ def run(run_program: Callable[[], None]) -> None:
             options.get("--resume-limit"),
             resume_anyway="--resume-anyway" in options,
             start_over="--start-over" in options,
-            program=Program.of_command(sys.argv[1:]),
+            program=ProgramIdentity.of_command(sys.argv[1:]),
             is_from_start=not has_ranks,
         )
         open_job = functools.partial(_open, job_options)

@@ -30,7 +30,7 @@ from starling._resume.journal.records import Kind, digest
 from starling._resume.journal.relocation import hash_location
 from starling._resume.journal.writer import OUTAGE, SYNC_SECONDS, Destination, Writer
 from starling._resume.lease import Lease
-from starling._resume.manifest import Manifest, Program
+from starling._resume.manifest import Manifest, ProgramIdentity
 from starling._resume.observing import hooks, observer, stamps
 from starling._resume.observing.script import ScriptFiles
 from starling._resume.summary import NAMES_MAX, Summary, announce, counted, enumerate_files, warn
@@ -49,7 +49,7 @@ class Options(NamedTuple):
     limit: int | str | None = None
     resume_anyway: bool = False
     start_over: bool = False
-    program: Program | None = None
+    program: ProgramIdentity | None = None
     is_from_start: bool = False
     """True if the script has not begun yet."""
 
@@ -83,7 +83,7 @@ class JournalRun:
         self.is_edited = False
         """True if the program's text or arguments differ from those of an earlier run."""
         self.has_lost_notes = self._has_reported_outage = self._has_manifest = False
-        self.program = options.program or Program.of_this_process()
+        self.program = options.program or ProgramIdentity.of_this_process()
         self.is_open, self.is_saving, self.has_client = True, True, False
         self.started = time.time()
         self.copies = Copies(self.root)

@@ -136,7 +136,7 @@ def _build_of(metadata: str) -> str:
     return ""
 
 
-class Program(NamedTuple):
+class ProgramIdentity(NamedTuple):
     """The program that a journal belongs to."""
 
     name: str
@@ -148,7 +148,7 @@ class Program(NamedTuple):
     """A hash of the text alone."""
 
     @classmethod
-    def of_command(cls, arguments: Sequence[str]) -> Program:
+    def of_command(cls, arguments: Sequence[str]) -> ProgramIdentity:
         """Takes the arguments of `python`, from the script, `-m` or `-c` on."""
         if arguments[0] == "-c":
             return cls._create("-c", None, arguments[1:])
@@ -157,14 +157,14 @@ class Program(NamedTuple):
         return cls._create(arguments[1], _find_module(arguments[1]), arguments[2:])
 
     @classmethod
-    def of_this_process(cls) -> Program:
+    def of_this_process(cls) -> ProgramIdentity:
         main = sys.modules["__main__"]
         script, spec = getattr(main, "__file__", None), getattr(main, "__spec__", None)
         name = spec.name.removesuffix(".__main__") if spec else os.path.basename(script or "-c")
         return cls._create(name, script, sys.argv[1:])
 
     @classmethod
-    def _create(cls, name: str, script: str | None, arguments: Sequence[str]) -> Program:
+    def _create(cls, name: str, script: str | None, arguments: Sequence[str]) -> ProgramIdentity:
         text = stamps.read_bytes(script) if script else None
         version = digest(repr((text, list(arguments))).encode()).hex()
         return cls(name, script and os.path.abspath(script), version, digest(text).hex() if text else version)

@@ -10,14 +10,14 @@ from typing import Final, TypeAlias
 
 from starling import errors
 from starling._worker import heap
-from starling._worker.prefetch import Call
+from starling._worker.prefetch import ReceivedCall
 
 _IDLE_SECONDS_MAX: Final = 5.0
 """Libraries keep connections for each thread, so an idle one is worth keeping for a while."""
 _RESERVED_CALLS: Final = 256
 """Borrowing the main thread costs so many tasks about as much as one wait that does not overlap."""
 
-_Work: TypeAlias = Call | Callable[[], None]
+_Work: TypeAlias = ReceivedCall | Callable[[], None]
 _Inbox: TypeAlias = "queue.SimpleQueue[_Work | None]"
 """It has at most one call. `None` ends the main thread."""
 
@@ -25,7 +25,7 @@ _Inbox: TypeAlias = "queue.SimpleQueue[_Work | None]"
 class CallThreads:
     """Gives each call to the main thread if that is idle, or else to the thread that was used last, or to a new one."""
 
-    def __init__(self, run: Callable[[Call], None]) -> None:
+    def __init__(self, run: Callable[[ReceivedCall], None]) -> None:
         self._run = run
         self._lock = threading.Lock()
         self._main_inbox: _Inbox = queue.SimpleQueue()
@@ -47,7 +47,7 @@ class CallThreads:
             self._main_inbox.put(function)
             return True
 
-    def submit(self, call: Call) -> None:
+    def submit(self, call: ReceivedCall) -> None:
         with self._lock:
             inbox = self._choose_idle()
             if inbox is not None:

@@ -16,7 +16,7 @@ import cloudpickle
 
 from starling import _distributed
 from starling._clusters.deploy import program as program_module
-from starling._clusters.deploy.program import IMPORTS_VARIABLE, MAIN_IN_TASKS, Program
+from starling._clusters.deploy.program import IMPORTS_VARIABLE, MAIN_IN_TASKS, ClientProgram
 from starling._core import open_clients
 from starling._dask_compat import bag_maps, held_files, patching, remote_netcdf
 from starling._protocol import full_collections
@@ -30,7 +30,7 @@ from starling._worker.store_waits import hooks as store_hooks
 def preparing() -> Iterator[None]:
     """Prepares this process for its first task. Within the block, it can import packages, and has run no user's
     code."""
-    program = Program.take_from_environment()
+    program = ClientProgram.take_from_environment()
     # Modules may parse the arguments when they are imported.
     sys.argv[:] = ["starling"] if program is None else program.argv
     if program is not None:

@@ -25,10 +25,10 @@ _BODY_AT: Final = wire.HEADER.size
 _PLAIN_RETURN: Final = wire.HEADER.pack(0, wire.RETURN, 0, 0, 0)[4:8]
 """The kind, descriptor count and flags of a frame whose body may be written back to the shared memory."""
 
-Call: TypeAlias = tuple[int, Received, list[Received]]
+ReceivedCall: TypeAlias = tuple[int, Received, list[Received]]
 """A task that came from the node: its number, its call and its inputs."""
 Run: TypeAlias = Callable[[int, Received, list[Received]], tuple[bytes, int]]
-"""Runs a :data:`Call`. Returns the completion frame and its descriptor."""
+"""Runs a :data:`ReceivedCall`. Returns the completion frame and its descriptor."""
 
 
 class PrefetchBuffer:
@@ -65,6 +65,6 @@ class PrefetchBuffer:
                 send(frame, descriptor)
 
 
-def _call_of(message: bytes) -> Call:
+def _call_of(message: bytes) -> ReceivedCall:
     *frames, run = wire.frames_of(message)
     return run.number, Value(run.body), [value for frame in frames for value in wire.inputs_of(frame)]

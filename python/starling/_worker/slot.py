@@ -57,7 +57,7 @@ from starling._worker.actor_host import ActorHost
 from starling._worker.call_threads import CallThreads
 from starling._worker.events import notify_sender, send_patch_warnings, to_node
 from starling._worker.failures import raised_frame, reschedule_request
-from starling._worker.prefetch import Call, PrefetchBuffer
+from starling._worker.prefetch import PrefetchBuffer, ReceivedCall
 from starling._worker.shared_arrays import shared_arrays
 from starling._worker.store_waits import raster_options
 from starling._worker.worker_info import Worker as Worker
@@ -158,7 +158,7 @@ class Slot:
             if call := self._handle_frame(frame):
                 self._run_and_report(call)
 
-    def _run_and_report(self, call: Call) -> None:
+    def _run_and_report(self, call: ReceivedCall) -> None:
         try:
             self._connection.write(*self._run(*call))
         finally:
@@ -166,7 +166,7 @@ class Slot:
             if self.turns is not None:
                 self.turns.end()
 
-    def _handle_frame(self, frame: Frame) -> Call | None:
+    def _handle_frame(self, frame: Frame) -> ReceivedCall | None:
         """Handles a frame from the node. Returns a call once it has arrived with all its inputs."""
         if self._environments is not None and self._environments.take(frame):
             return None

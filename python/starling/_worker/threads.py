@@ -25,7 +25,7 @@ from starling._core.task_context import functions_by_thread
 from starling._protocol import pinned_results, wire
 from starling._protocol.wire import Connection, Frame, Received
 from starling._worker import events, input_cache, profiler, slot, task_threads
-from starling._worker.prefetch import Call
+from starling._worker.prefetch import ReceivedCall
 from starling._worker.worker_info import Worker
 from starling.plugins import _host as plugin_host
 from starling.plugins._preload import Preload
@@ -260,7 +260,7 @@ class ThreadSlot(slot.Slot):
                 # They may hold large values.
                 del frames
 
-    def _handle_frame(self, frame: Frame) -> Call | None:
+    def _handle_frame(self, frame: Frame) -> ReceivedCall | None:
         if frame.kind == wire.HELLO:
             hello = json.loads(frame.body)
             self._process_number = hello.get("process_number")

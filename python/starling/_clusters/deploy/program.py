@@ -22,7 +22,7 @@ _PACKAGES: Final = "STARLING_PACKAGES"
 """The environment variable with the directories from which workers import this package. The node's launch command reads
 it."""
 _DESCRIPTION: Final = "STARLING_PROGRAM_PART_"
-"""The prefix of the numbered environment variables that hold a :class:`Program`. Linux limits the length of each."""
+"""The prefix of the numbered variables that hold a :class:`ClientProgram`. Linux limits the length of each."""
 _PART_BYTES: Final = 100_000
 IMPORTS_VARIABLE: Final = "STARLING_IMPORTS"
 """The environment variable with the modules that a node imports once for all its processes, separated by commas."""
@@ -36,7 +36,7 @@ is_importing_script = False
 """True while a worker process is importing the main script."""
 
 
-class Program(NamedTuple):
+class ClientProgram(NamedTuple):
     """The user's Python program that started a local cluster."""
 
     path: list[str]
@@ -49,7 +49,7 @@ class Program(NamedTuple):
     """True if it has called `as_distributed`."""
 
     @classmethod
-    def of_this_process(cls, python_path: str = "") -> Program:
+    def of_this_process(cls, python_path: str = "") -> ClientProgram:
         """Describes this program, with the entries of `python_path` prepended to its `sys.path`."""
         entries = [entry for entry in sys.path if isinstance(entry, (str, os.PathLike))]
         path = [os.path.abspath(entry) for entry in (*filter(None, python_path.split(os.pathsep)), *entries)]
@@ -71,7 +71,7 @@ class Program(NamedTuple):
         return {_PACKAGES: "\n".join(packages), **{f"{_DESCRIPTION}{number}": part for number, part in parts}}
 
     @classmethod
-    def take_from_environment(cls) -> Program | None:
+    def take_from_environment(cls) -> ClientProgram | None:
         """The inverse of :meth:`environment`, which also removes the variables. `None` outside a local cluster."""
         parts: list[str] = []
         while part := os.environ.pop(f"{_DESCRIPTION}{len(parts)}", ""):

@@ -21,7 +21,7 @@ from starling import _os, errors
 from starling._clusters.deploy import connecting, program
 from starling._clusters.deploy.companion import Companion
 from starling._clusters.deploy.devices import Devices, device_arguments
-from starling._clusters.deploy.program import LOCAL_DIRECTORY, Program
+from starling._clusters.deploy.program import LOCAL_DIRECTORY, ClientProgram
 from starling._clusters.servers import options as server_options
 from starling._clusters.servers import worker_plugins
 from starling._clusters.servers.node import SCHEDULER_CLOSING, Node, logger
@@ -113,7 +113,7 @@ class WorkerNode(Node):
         self._preload = Preload.of(preload, preload_argv)
         self._plugins = worker_plugins.check(plugins)
         self.env = {key: str(value) for key, value in (env or {}).items()}
-        self._program = None if self._has_threads else Program.of_this_process(self.env.get("PYTHONPATH", ""))
+        self._program = None if self._has_threads else ClientProgram.of_this_process(self.env.get("PYTHONPATH", ""))
         self._environment = dask_config.worker_environment(overrides)
         self._environment |= {} if self._program is None else self._program.environment()
         self._threads: ThreadHost | None = None
