@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-import itertools
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
@@ -89,6 +88,7 @@ class Code:
         calls = []
         for register, instruction in enumerate(self.instructions, self.value_count):
             computed = {operand for operand in instruction.operands if operand >= self.value_count}
+            # A block is freed by the last call that takes it, so that a long region holds few at a time.
             released = tuple(operand for operand in computed.difference(self.results) if users[operand][-1] == register)
             uses = len(users[register]) if instruction.preserves_inputs else UNKNOWN_USES
             calls.append(Call(instruction.operands, instruction.keywords, released, uses))
@@ -147,7 +147,7 @@ def compile_calls(structure: Structure, input_count: int, literals: Sequence[obj
     registers |= {(Kind.LITERAL, at): input_count + at for at in range(len(literals))}
     instructions = []
     for index, (call, keywords) in direct_calls(structure, literals).items():
-        operands = list(map(structure.resolve, call))
+        operands = [structure.resolve(operand) for operand in call]
         function, *given = (literals[at] for kind, at in operands if kind == Kind.LITERAL)
         preserves_inputs = call_preserves_inputs(function, len(operands) - len(keywords) - 1, keywords, given)
         numbers = tuple(registers[operand] for operand in operands)  # type: ignore[index]
@@ -169,12 +169,18 @@ def _describe(
 
 def join_codes(wiring: Sequence[Wired], order: Iterable[int], outputs: Sequence[int], input_count: int) -> Code:
     """One code that runs several in the given order. Its literals are theirs, in the order of `wiring`."""
-    *literal_starts, value_count = itertools.accumulate((code.literal_count for code, _ in wiring), initial=input_count)
+    literal_starts = []
+    value_count = input_count
+    for code, _ in wiring:
+        literal_starts.append(value_count)
+        value_count += code.literal_count
+    # The register of each of the numbers in `Wired.sources`.
     registers = {len(wiring) + at: at for at in range(input_count)}
     instructions: list[Instruction] = []
     for number in order:
         code, sources = wiring[number]
         next_call = value_count + len(instructions)
+        # The new number of each of this code's registers: its inputs, its literals, and its calls.
         numbers = [registers[source] for source in sources]
         numbers += range(literal_starts[number], literal_starts[number] + code.literal_count)
         numbers += range(next_call, next_call + len(code.instructions))

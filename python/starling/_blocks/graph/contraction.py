@@ -5,7 +5,6 @@ Each region has a level, which is above those of its inputs. So regions form no 
 
 from __future__ import annotations
 
-import itertools
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final, NamedTuple
@@ -18,6 +17,8 @@ _GATHER_RISE: Final = 1024
 
 
 class Limits(NamedTuple):
+    """Of one region."""
+
     read_elements: float
     outputs: int
 
@@ -28,6 +29,7 @@ class Contraction:
     def __init__(
         self, sources: Sequence[Collection[int]], calls: Iterable[int], reads: Iterable[int], outputs: Iterable[int]
     ) -> None:
+        """For each task: its distinct inputs, and the numbers of its calls, read elements and exported results."""
         self.owners = list(range(len(sources)))
         """The region of each task. The other lists are by region."""
         self.inputs = list(sources)
@@ -56,6 +58,7 @@ class Contraction:
             if chosen:
                 chosen, level = self._drop_blocked(sources, chosen)
             if chosen:
+                # In this order, each task of the merged region comes after its inputs.
                 chosen.sort(key=levels.__getitem__)
                 self._merge([*chosen, region], level)
             else:
@@ -66,6 +69,7 @@ class Contraction:
                     self._dependents[source].append(region)
 
     def regions_of(self, tasks: Iterable[int]) -> list[int]:
+        """The distinct ones, in order. This runs several times for each task, and so leaves the loop to C."""
         return list(dict.fromkeys(map(self.owners.__getitem__, tasks)))
 
     def tasks_of(self, regions: Iterable[int]) -> list[int]:
@@ -76,21 +80,32 @@ class Contraction:
 
     def _fits(self, parts: list[int], limits: Limits) -> bool:
         """A limit that one of the parts already exceeds only must not be exceeded further."""
-        reads = list(map(self.read_elements.__getitem__, parts))
+        reads = []
+        input_counts = []
+        calls = outputs = 0
+        for part in parts:
+            reads.append(self.read_elements[part])
+            input_counts.append(len(self.inputs[part]))
+            calls += self._calls[part]
+            outputs += self._outputs[part]
         if sum(reads) > max(limits.read_elements, *reads):
             return False
-        if sum(map(self._calls.__getitem__, parts)) > _CALLS_MAX:
+        if calls > _CALLS_MAX or outputs > max(limits.outputs, len(parts)):
             return False
-        if sum(map(self._outputs.__getitem__, parts)) > max(limits.outputs, len(parts)):
-            return False
-        input_counts = list(map(len, map(self.inputs.__getitem__, parts)))
+        # The sum counts inner and common inputs too, but spares most regions the exact count.
         if sum(input_counts) <= _INPUTS_MAX:
             return True
         return len(self._inputs_of(parts, self.tasks_of(parts))) <= max(_INPUTS_MAX, *input_counts)
 
     def _inputs_of(self, parts: list[int], tasks: list[int]) -> tuple[int, ...]:
-        inputs = dict.fromkeys(itertools.chain.from_iterable(map(self.inputs.__getitem__, parts)))
-        return tuple(itertools.filterfalse(set(tasks).__contains__, inputs))
+        """The distinct inputs of the parts that are not among their tasks."""
+        inner = set(tasks)
+        inputs: dict[int, None] = {}
+        for part in parts:
+            for source in self.inputs[part]:
+                if source not in inner:
+                    inputs[source] = None
+        return tuple(inputs)
 
     def _drop_blocked(self, sources: list[int], chosen: list[int]) -> tuple[list[int], int]:
         """Those of the chosen sources that can rise to the level of the merged region, and that level."""
@@ -107,8 +122,11 @@ class Contraction:
             chosen = free
 
     def _has_dependent_up_to(self, region: int, level: int, ignored: Collection[int]) -> bool:
-        dependents = map(self.owners.__getitem__, self._dependents.get(region, ()))
-        return any(self.levels[other] <= level and other not in ignored for other in dependents)
+        for task in self._dependents.get(region, ()):
+            dependent = self.owners[task]
+            if self.levels[dependent] <= level and dependent not in ignored:
+                return True
+        return False
 
     def _merge(self, parts: list[int], level: int) -> None:
         merged, *others = parts

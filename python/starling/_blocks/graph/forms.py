@@ -7,9 +7,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-import itertools
 import math
-import operator
 from collections.abc import Hashable, Sequence
 from typing import Any, NamedTuple
 
@@ -25,7 +23,7 @@ from starling._graph.graph import Key, layer_of
 
 @dataclasses.dataclass(eq=False, slots=True)
 class Form:
-    """Its tasks have the same code and the same functions."""
+    """What some tasks of one layer have in common: their code, and all literals except the variables."""
 
     code: Code
     example: Sequence[object]
@@ -35,17 +33,21 @@ class Form:
     unique_variables: set[int] = dataclasses.field(default_factory=set)
     """Those that are known to differ between any two."""
     are_variables_immutable: bool = True
+    """True if they are only indices, and so hold no function or source that the planner would have to examine."""
     read_elements: int = 0
     """The most that one of them reads from sources."""
 
     def observe(self, literals: Sequence[object]) -> None:
         """Widens the form, so that it fits a task with these literals."""
-        for at in itertools.compress(itertools.count(), map(operator.is_not, literals, self.example)):
+        for at, literal in enumerate(literals):
+            # Only identity counts: a comparison could run the user's code, or take as long as the array is large.
+            if literal is self.example[at]:
+                continue
             if at not in self.variables:
                 self.variables.add(at)
                 self.are_variables_immutable &= _is_index(self.example[at])
             if self.are_variables_immutable:
-                self.are_variables_immutable = _is_index(literals[at])
+                self.are_variables_immutable = _is_index(literal)
         if self.code.reads:
             self.read_elements = max(self.read_elements, _count_read_elements(self.code, literals))
 
@@ -54,8 +56,10 @@ class Form:
         example: list[object] = []
         for part in parts:
             offset = len(example)
-            self.variables.update(map(offset.__add__, part.variables))
-            self.unique_variables.update(map(offset.__add__, part.unique_variables))
+            for at in part.variables:
+                self.variables.add(offset + at)
+            for at in part.unique_variables:
+                self.unique_variables.add(offset + at)
             self.are_variables_immutable &= part.are_variables_immutable
             example += part.example
         self.example = example
@@ -156,6 +160,7 @@ class Compiler:
         return self._compile_merged(chain) if form is None else (form, inputs)
 
     def _compile_merged(self, chain: ChainTask) -> tuple[Form | None, Sequence[Key]]:
+        """For a chain that selects from a read. Dask makes these one read, so that only the selection is read."""
         merged = chain.merge_basic_slices() or chain.expand()
         if type(merged) is not ChainTask:
             return self._compile_flat(chain, flatten_task(merged))
@@ -187,14 +192,22 @@ class Compiler:
 
 
 def _signature(task: FlatTask) -> Hashable:
-    return task.structure, *map(id, filter(callable, task.literals)), *map(type, task.literals)
+    """Equal for tasks that make the same calls of the same functions. The types of the other literals count too, since
+    they decide whether a call preserves its inputs."""
+    function_ids = []
+    for literal in task.literals:
+        if callable(literal):
+            function_ids.append(id(literal))
+    return task.structure, *function_ids, *map(type, task.literals)
 
 
 def _join_chain(codes: tuple[Code, ...]) -> Code:
+    """The first code takes the chain's inputs, and each other one the result of the code before it."""
     first, *later = codes
     count = len(codes)
     wiring = [Wired(first, tuple(range(count, count + first.input_count)))]
-    wiring += (Wired(code, (previous,)) for previous, code in enumerate(later))
+    for previous, code in enumerate(later):
+        wiring.append(Wired(code, (previous,)))
     return join_codes(wiring, range(count), [count - 1], first.input_count)
 
 
@@ -206,6 +219,7 @@ def _is_index(value: object) -> bool:
 
 
 def _count_read_elements(code: Code, literals: Sequence[object]) -> int:
+    """An estimate from the slices of the reads. An index that another task computes counts as nothing."""
     total = 0
     for read in code.reads:
         index_register = read.operands[2]

@@ -54,6 +54,7 @@ def _find_candidates(form: Form) -> dict[int, frozenset[int]]:
     """The costly registers that tasks might share, each with the inputs and variables that decide its value."""
     code = form.code
     unique = {code.input_count + at for at in form.unique_variables}
+    # For each register, the inputs and variables on which it depends. Tasks that agree in those can share its value.
     deciding: list[frozenset[int]] = []
     for register in range(code.value_count):
         may_vary = register < code.input_count or register - code.input_count in form.variables
@@ -63,6 +64,7 @@ def _find_candidates(form: Form) -> dict[int, frozenset[int]]:
         deciding.append(frozenset().union(*(deciding[operand] for operand in instruction.operands)))
         if instruction.role in _COSTLY_ROLES or not costly.isdisjoint(instruction.operands):
             costly.add(register)
+    # What depends on a slice that each task has for itself is never shared.
     return {register: deciding[register] for register in costly if unique.isdisjoint(deciding[register])}
 
 
@@ -94,12 +96,14 @@ class _Group:
     def hoist(self, candidates: Mapping[int, frozenset[int]], name: str) -> None:
         table = self._table
         code = self.form.code
+        # Registers that depend on the same inputs and variables repeat together.
         repeated = {}
         for deciding in set(candidates.values()):
             identities = self._identify(deciding)
             if len(set(identities)) * _SHARING_MIN <= len(identities):
                 repeated[deciding] = identities
         shared = {register: repeated[deciding] for register, deciding in candidates.items() if deciding in repeated}
+        # If whole tasks are equal, nothing would be left of them.
         if not shared or code.results[0] in shared:
             return
         rest = code.extract(code.results[0], shared)
@@ -118,15 +122,17 @@ class _Group:
 
     @functools.cached_property
     def _literals(self) -> list[Sequence[object]]:
-        return list(map(self._table.literals_of, self._members))
+        return [self._table.literals_of(task) for task in self._members]
 
     def _identify(self, registers: frozenset[int]) -> Sequence[Hashable]:
         """For each task, a value that is equal only if these registers cannot be told apart."""
         if not registers:
             return [()] * len(self._members)
-        return list(zip(*map(self._column, registers), strict=True))
+        columns = [self._column(register) for register in registers]
+        return list(zip(*columns, strict=True))
 
     def _column(self, register: int) -> list[Hashable]:
+        """The identity of an input or a literal in each task."""
         if register not in self._columns:
             at = register - self.form.code.input_count
             if at < 0:
@@ -137,10 +143,11 @@ class _Group:
 
     def _bind(self, part: Extract, values: Mapping[int, Any]) -> tuple[Form, tuple[int, ...], list[object]]:
         """The form, the inputs and the literals of a task that runs the part."""
-        literals = list(map(values.__getitem__, part.literals))
+        literals = [values[register] for register in part.literals]
         if part.code not in self._new_forms:
             self._new_forms[part.code] = Form(part.code, literals)
-        return self._new_forms[part.code], tuple(map(values.__getitem__, part.inputs)), literals
+        inputs = tuple([values[register] for register in part.inputs])
+        return self._new_forms[part.code], inputs, literals
 
 
 def _identity(literal: object) -> Hashable:

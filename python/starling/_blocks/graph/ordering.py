@@ -12,7 +12,7 @@ def order_region(sources: Sequence[Sequence[int]], outputs: Sequence[int]) -> li
     for task, own in enumerate(sources):
         for source in own:
             dependents[source].append(task)
-    missing_counts = list(map(len, sources))
+    missing_counts = [len(own) for own in sources]
     order: dict[int, None] = {}
     stack = list(reversed(outputs))
     while stack:
@@ -26,5 +26,6 @@ def order_region(sources: Sequence[Sequence[int]], outputs: Sequence[int]) -> li
             for dependent in dependents[task]:
                 missing_counts[dependent] -= 1
                 if not missing_counts[dependent]:
+                    # It runs next, so that it may free this block.
                     stack.append(dependent)
     return list(order)

@@ -48,6 +48,7 @@ def number_parts(
             done.add(task)
             for reader in readers.get(task, ()):
                 stack += taken_with.pop(reader, ())
+        # They get the first number that is free in all their regions.
         number = 0
         while any(number in numbered[region] for region in group):
             number += 1

@@ -6,7 +6,6 @@ Only tasks that the same futures need are joined, and only those that `may_join`
 from __future__ import annotations
 
 import dataclasses
-import itertools
 
 import numpy as np
 
@@ -50,6 +49,7 @@ def plan_fusion(graph: TaskGraph, fusible: set[Key], compiler: Compiler) -> Fusi
     edges = Edges.of(table.sources)
 
     is_kept = table.select_keys(graph.kept_keys())
+    # A hoisted task exists to be shared, and so joins no dependent.
     is_kept[given_count:] = True
     is_end = is_kept | _find_borders(table, edges) if graph.has_separate_outcomes else is_kept
     is_mergeable = _find_mergeable(table, fusible, facts)
@@ -61,6 +61,7 @@ def plan_fusion(graph: TaskGraph, fusible: set[Key], compiler: Compiler) -> Fusi
     is_exported = is_kept.copy()
     is_exported[crossings.sources] = True
     is_merged = owners >= len(table)
+    # The interpreter costs time, so a single task needs a rule that gains more.
     is_program = is_merged | table.select_forms(form for form in forms if form.code.is_worthwhile)
     # Hoisting has changed the code of these.
     is_program[given_count:] = True
@@ -95,8 +96,8 @@ def _find_borders(table: TaskTable, edges: Edges) -> Mask:
 
 def _number_owners(task_count: int, regions: list[list[int]]) -> Numbers:
     """The numbers of regions follow those of the tasks."""
-    owners = np.arange(task_count)
-    if regions:
-        members = list(itertools.chain.from_iterable(regions))
-        owners[members] = task_count + np.repeat(np.arange(len(regions)), list(map(len, regions)))
-    return owners
+    owners = list(range(task_count))
+    for owner, members in enumerate(regions, task_count):
+        for task in members:
+            owners[task] = owner
+    return np.array(owners, np.intp)

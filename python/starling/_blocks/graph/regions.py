@@ -53,6 +53,7 @@ def find_regions(
     if not is_mergeable.any():
         return []
     tasks = _add_forks(_describe_tasks(table, edges, is_mergeable, is_end))
+    # A task *gathers* if it takes several blocks of one layer. These are aligned with no task.
     is_gathered = _are_repeated(tasks.edges.readers, tasks.layers[tasks.edges.sources])
     gathers = set(tasks.edges.readers[is_gathered].tolist())
     is_exported = _find_unaligned(tasks) | tasks.is_end
@@ -71,9 +72,14 @@ def find_regions(
     share = sum(reads) / _REDUCING_REGIONS_MIN
     _combine_partials(regions, tasks, gathers, limits._replace(read_elements=min(_READ_ELEMENTS_MAX, share)))
 
-    is_no_fork = range(len(table)).__contains__
-    found = (list(filter(is_no_fork, members)) for members in regions.members.values())
-    return [members for members in found if len(members) > 1 and _is_worth_fusing(table, members, is_exported)]
+    task_count = len(table)
+    found = []
+    for members in regions.members.values():
+        # The numbers of the forks follow those of the table.
+        without_forks = [task for task in members if task < task_count]
+        if len(without_forks) > 1 and _is_worth_fusing(table, without_forks, is_exported):
+            found.append(without_forks)
+    return found
 
 
 def _is_worth_fusing(table: TaskTable, members: list[int], is_exported: Mask) -> bool:
@@ -82,10 +88,11 @@ def _is_worth_fusing(table: TaskTable, members: list[int], is_exported: Mask) ->
 
 
 def _describe_tasks(table: TaskTable, edges: Edges, is_mergeable: Mask, is_end: Mask) -> _Tasks:
-    numbers = dict(zip(dict.fromkeys(table.layers), itertools.count()))
-    layers = np.fromiter(map(numbers.__getitem__, table.layers), np.intp, len(table))
+    layer_numbers = {layer: number for number, layer in enumerate(dict.fromkeys(table.layers))}
+    layers = np.array([layer_numbers[layer] for layer in table.layers], np.intp)
     traversal = table.traverse()
-    order = sorted(filter(table.sources.__getitem__, traversal.order), key=traversal.depths.__getitem__)
+    order = [task for task in traversal.order if table.sources[task]]
+    order.sort(key=traversal.depths.__getitem__)
     return _Tasks(table.sources, edges, table.forms, layers, is_mergeable, is_end, order)
 
 
@@ -96,14 +103,17 @@ def _add_forks(tasks: _Tasks) -> _Tasks:
     if not unknown:
         return tasks
     count = len(tasks.sources)
-    is_forked = np.fromiter(map(unknown.__contains__, tasks.forms), np.bool_, count)
+    is_forked = np.array([form in unknown for form in tasks.forms], np.bool_)
     is_forked &= (tasks.count_uses() > 1) & ~tasks.is_end
     is_forked[tasks.edges.sources[~tasks.is_mergeable[tasks.edges.readers]]] = False
-    forks = dict(zip(np.flatnonzero(is_forked).tolist(), itertools.count(count)))
+    forks = {task: fork for fork, task in enumerate(np.flatnonzero(is_forked).tolist(), count)}
     if not forks:
         return tasks
-    sources = [tuple(map(forks.get, own, own)) for own in tasks.sources]
-    sources += ((task,) for task in forks)
+    sources = []
+    for own in tasks.sources:
+        sources.append(tuple([forks.get(source, source) for source in own]) if own else ())
+    for task in forks:
+        sources.append((task,))
     order = [fork for task, fork in forks.items() if not sources[task]]
     for task in tasks.order:
         order.append(task)
@@ -122,6 +132,7 @@ def _add_forks(tasks: _Tasks) -> _Tasks:
 
 def _are_repeated(first: Numbers, second: Numbers) -> Mask:
     """For each pair of numbers, whether it occurs several times."""
+    # One number for each pair, since `unique` is slow on rows.
     pairs = first * (second.max(initial=0) + 1) + second
     _, positions, counts = np.unique(pairs, return_inverse=True, return_counts=True)
     return counts[positions] > 1
@@ -145,13 +156,14 @@ def _measure_tasks(tasks: _Tasks, block_elements: int) -> tuple[list[int], list[
     """The number of each task's calls, and that of the elements that it reads if it is mergeable."""
     calls: dict[Form | None, int] = {None: 0}
     reads: dict[Form | None, int] = {None: 0}
-    for form in filter(None, set(tasks.forms)):
-        calls[form] = len(form.code.instructions)
-        reads[form] = form.read_elements + block_elements * form.code.generated_blocks
-    read_elements = list(map(reads.__getitem__, tasks.forms))
+    for form in set(tasks.forms):
+        if form is not None:
+            calls[form] = len(form.code.instructions)
+            reads[form] = form.read_elements + block_elements * form.code.generated_blocks
+    read_elements = [reads[form] for form in tasks.forms]
     for task in np.flatnonzero(~tasks.is_mergeable).tolist():
         read_elements[task] = 0
-    return list(map(calls.__getitem__, tasks.forms)), read_elements
+    return [calls[form] for form in tasks.forms], read_elements
 
 
 def _align(regions: Contraction, tasks: _Tasks, aligned: set[int], gathers: set[int], limits: Limits) -> set[int]:
@@ -163,17 +175,19 @@ def _align(regions: Contraction, tasks: _Tasks, aligned: set[int], gathers: set[
     def aligned_sources(task: int) -> list[int]:
         if aligned.isdisjoint(tasks.sources[task]):
             return []
-        chosen = regions.regions_of(filter(aligned.__contains__, tasks.sources[task]))
+        chosen = regions.regions_of([source for source in tasks.sources[task] if source in aligned])
         members = regions.tasks_of([*chosen, task])
         # With one task of each layer, a region cannot spread along an axis, as it would for `x[1:] - x[:-1]`.
-        return chosen if len(set(map(layers.__getitem__, members))) == len(members) else []
+        member_layers = {layers[member] for member in members}
+        return chosen if len(member_layers) == len(members) else []
 
     regions.contract(tasks.order, aligned_sources, gathers, limits)
     return aligned.intersection(itertools.chain.from_iterable(regions.inputs))
 
 
 def _combine_partials(regions: Contraction, tasks: _Tasks, gathers: set[int], limits: Limits) -> None:
-    forms = filter(None, set(tasks.forms))
+    """Joins a step of a reduction with the regions of its partial results, if nothing else needs those."""
+    forms = [form for form in set(tasks.forms) if form is not None]
     combining = {form for form in forms if form.code.combines_partials or form.code.selects_from_concatenation}
     if not combining or not limits.read_elements:
         return
@@ -184,14 +198,15 @@ def _combine_partials(regions: Contraction, tasks: _Tasks, gathers: set[int], li
         partials = tasks.sources[region]
         if tasks.forms[region] not in combining or not is_mergeable[region]:
             return []
-        if not all(map(is_private.__getitem__, partials)):
+        if not all(is_private[partial] for partial in partials):
             return []
         chosen = regions.regions_of(partials)
         if region in chosen:
             chosen.remove(region)
         # Only what a branch reads tells its size.
-        return chosen if all(map(regions.read_elements.__getitem__, chosen)) else []
+        return chosen if all(regions.read_elements[branch] for branch in chosen) else []
 
     # If nothing was aligned, all levels are 0, and the order stays that by depth.
-    order = sorted(filter(regions.inputs.__getitem__, regions.regions_of(tasks.order)), key=regions.levels.__getitem__)
+    order = [region for region in regions.regions_of(tasks.order) if regions.inputs[region]]
+    order.sort(key=regions.levels.__getitem__)
     regions.contract(order, partials_of, gathers, limits)

@@ -10,7 +10,7 @@ import itertools
 import operator
 from collections import defaultdict
 from collections.abc import Collection, Hashable, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -24,8 +24,6 @@ from starling._blocks.graph.program_layers import ProgramLayer
 from starling._blocks.program import NO_RESULT, Program, StoredProgram
 from starling._dask_compat.graphs import GraphNode, List, Task, TaskRef
 from starling._graph.graph import Key, TaskGraph
-
-_code_of: Final = operator.attrgetter("code")
 
 
 class _Joined(NamedTuple):
@@ -58,11 +56,12 @@ class Rewriter:
         plan = self._plan
         keys = self._table.keys
         nodes = dict(self._graph.nodes)
-        for key in itertools.compress(keys, plan.is_merged.tolist()):
-            del nodes[key]
-        single_tasks = ((task,) for task in np.flatnonzero(plan.is_program & ~plan.is_merged).tolist())
+        for task in np.flatnonzero(plan.is_merged).tolist():
+            del nodes[keys[task]]
+        single_tasks = [(task,) for task in np.flatnonzero(plan.is_program & ~plan.is_merged).tolist()]
         with_parts = []
-        for joined in map(self._join, itertools.chain(single_tasks, plan.regions)):
+        for members in *single_tasks, *plan.regions:
+            joined = self._join(members)
             if len(joined.outputs) == 1:
                 key = keys[joined.outputs[0]]
                 nodes[key] = self._task(key, joined, joined.code.results)
@@ -78,16 +77,26 @@ class Rewriter:
 
     def _join(self, members: Sequence[int]) -> _Joined:
         table = self._table
-        forms: Any = tuple(map(table.forms.__getitem__, members))
-        operands = list(itertools.chain.from_iterable(map(table.inputs.__getitem__, members)))
+        forms: list[Any] = []
+        operands: list[int] = []
+        for task in members:
+            forms.append(table.forms[task])
+            operands += table.inputs[task]
         if len(members) == 1 and len(set(operands)) == len(operands):
-            return _Joined(forms[0].code, members, forms, operands, members)
-        numbered = list(dict.fromkeys([*members, *operands]))
-        position_of = dict(zip(numbered, itertools.count())).__getitem__
-        outputs = sorted(filter(self._is_exported.__getitem__, members), key=table.traverse().depths.__getitem__)
-        codes = tuple(map(_code_of, forms))
-        code = self._join_shape(codes, tuple(map(position_of, operands)), tuple(map(position_of, outputs)))
-        return _Joined(code, members, forms, numbered[len(members) :], outputs)
+            return _Joined(forms[0].code, members, tuple(forms), operands, members)
+        # With positions in place of the table's numbers, all regions of one shape look alike, and share their code.
+        positions: dict[int, int] = {}
+        for number in *members, *operands:
+            positions.setdefault(number, len(positions))
+        outputs = [task for task in members if self._is_exported[task]]
+        outputs.sort(key=table.traverse().depths.__getitem__)
+        code = self._join_shape(
+            tuple([form.code for form in forms]),
+            tuple([positions[operand] for operand in operands]),
+            tuple([positions[output] for output in outputs]),
+        )
+        inputs = list(positions)[len(members) :]
+        return _Joined(code, members, tuple(forms), inputs, outputs)
 
     def _find_direct_readers(self, regions: Sequence[_Joined]) -> dict[int, set[int]]:
         """The results that need no copy, with the owners of their readers. They are those of the blocks' size, or else
@@ -103,7 +112,8 @@ class Rewriter:
         for joined in regions:
             results = zip(joined.outputs, joined.code.results, strict=True)
             large = [task for task, register in results if self._keeps_size(joined.code, register)]
-            for task in large or filter(is_partial.__getitem__, joined.outputs):
+            partials = [task for task in joined.outputs if is_partial[task]]
+            for task in large or partials:
                 is_direct[task] = True
         chosen = (is_direct & ~plan.is_kept)[sources]
         owners: dict[int, set[int]] = defaultdict(set)
@@ -114,6 +124,7 @@ class Rewriter:
     def _split_task(
         self, joined: _Joined, parts: Sequence[int | None], direct: Collection[int]
     ) -> Mapping[Key, GraphNode]:
+        """The task of a region with several results, and one that selects each of them."""
         keys = self._table.keys
         layer, *index = keys[joined.outputs[-1]]
         region = (f"fused-{layer}", *index)
@@ -126,6 +137,7 @@ class Rewriter:
                 continue
             part = key = keys[task]
             if task not in direct:
+                # The selection of a part never runs. This task does, and its copy outlives the other parts.
                 part = (f"part-{key[0]}", *key[1:])
                 tasks[key] = Task(key, operator.getitem, List(TaskRef(part)), 0)
             tasks[part] = Task(part, operator.getitem, TaskRef(region), number)
@@ -133,7 +145,10 @@ class Rewriter:
 
     def _task(self, key: Key, joined: _Joined, results: tuple[int, ...]) -> GraphNode:
         code = joined.code
-        private = tuple(itertools.compress(code.results, map(self._is_private.__getitem__, joined.outputs)))
+        private: tuple[int, ...] = ()
+        for task, register in zip(joined.outputs, code.results, strict=True):
+            if self._is_private[task]:
+                private += (register,)
         entry = code, results, private
         layer = self._layers.get((entry, joined.forms))
         if layer is None:
@@ -144,6 +159,7 @@ class Rewriter:
         if code.is_worthwhile:
             self._graph.native.add(key)
         task = layer.add(key, joined.members, joined.inputs)
+        # In a small graph, a lazy task would save no time.
         return task if len(self._table) >= settings.MANY_TASKS_MIN else task.expand()
 
 
@@ -161,7 +177,9 @@ def _join_shape(codes: tuple[Code, ...], operands: tuple[int, ...], outputs: tup
     """`operands` has the `Wired.sources` of all codes, one after the other."""
     remaining = iter(operands)
     wiring = [Wired(code, tuple(itertools.islice(remaining, code.input_count))) for code in codes]
-    is_member = range(len(codes)).__contains__
-    inner_sources = [list(filter(is_member, dict.fromkeys(step.sources))) for step in wiring]
-    input_count = len(set(itertools.filterfalse(is_member, operands)))
+    # The members have the first positions, and the region's inputs the others.
+    inner_sources = []
+    for step in wiring:
+        inner_sources.append([source for source in dict.fromkeys(step.sources) if source < len(codes)])
+    input_count = len({operand for operand in operands if operand >= len(codes)})
     return join_codes(wiring, order_region(inner_sources, outputs), outputs, input_count)

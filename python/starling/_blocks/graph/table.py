@@ -1,5 +1,9 @@
 """The tasks of a graph as numbers, with a list for each of their properties. An object for each task would take several
-times the time and the memory."""
+times the time and the memory.
+
+Building the table is the largest part of planning, as profiles of the client show. So its loops over all tasks look up
+numbers by `map`, which runs in C.
+"""
 
 from __future__ import annotations
 
@@ -56,6 +60,7 @@ class _Numbering(dict[Key, int]):
     def __missing__(self, key: Key) -> int:
         target = self._graph.resolve(key)
         if target not in self:
+            # The complement, since -0 would be the first task.
             self[target] = ~len(self._value_keys)
             self._value_keys.append(target)
         self[key] = self[target]
@@ -84,11 +89,12 @@ class TaskTable:
         """The distinct tasks among them."""
         numbers = _Numbering(graph, self.keys, self._value_keys)
         self._add_rows(graph, numbers)
-        self.wanted = _tasks_among(tuple(map(numbers.__getitem__, graph.wanted)))
+        self.wanted = _tasks_among(tuple([numbers[key] for key in graph.wanted]))
 
     def _add_rows(self, graph: TaskGraph, numbers: _Numbering) -> None:
         has_actors = bool(graph.actors)
-        for key, node in zip(self.keys, map(graph.nodes.__getitem__, self.keys), strict=True):
+        for key in self.keys:
+            node = graph.nodes[key]
             if (type(node) is LayerTask and not has_actors) or _may_rewrite(graph, key, node):
                 form, names = self._compiler.compile(node)
             else:
@@ -96,7 +102,7 @@ class TaskTable:
             inputs = tuple(map(numbers.__getitem__, names)) if names else ()
             self.forms.append(form)
             self.inputs.append(inputs)
-            self.sources.append(inputs and _tasks_among(inputs))
+            self.sources.append(_tasks_among(inputs) if inputs else ())
         self._compiler.finish()
 
     def __len__(self) -> int:
@@ -196,6 +202,7 @@ class TaskTable:
 
 
 def _tasks_among(inputs: tuple[int, ...]) -> tuple[int, ...]:
+    """The distinct inputs that are tasks. Mostly these are none or all of them, which needs no new tuple."""
     if not inputs or max(inputs) < 0:
         return ()
     if min(inputs) >= 0 and len(set(inputs)) == len(inputs):
