@@ -30,7 +30,7 @@ _ROUNDS_MAX: Final = 3
 
 @dataclasses.dataclass(frozen=True)
 class _Tasks:
-    """Those of the table, followed by the forks."""
+    """Those of the table, followed by the junctions."""
 
     sources: list[tuple[int, ...]]
     edges: Edges
@@ -52,7 +52,7 @@ def find_regions(
     that it reads, with `block_elements`."""
     if not is_mergeable.any():
         return []
-    tasks = _add_forks(_describe_tasks(table, edges, is_mergeable, is_end))
+    tasks = _add_junctions(_describe_tasks(table, edges, is_mergeable, is_end))
     # A task *gathers* if it takes several blocks of one layer. These are aligned with no task.
     is_gathered = _are_repeated(tasks.edges.readers, tasks.layers[tasks.edges.sources])
     gathers = set(tasks.edges.readers[is_gathered].tolist())
@@ -75,10 +75,10 @@ def find_regions(
     task_count = len(table)
     found = []
     for members in regions.members.values():
-        # The numbers of the forks follow those of the table.
-        without_forks = [task for task in members if task < task_count]
-        if len(without_forks) > 1 and _is_worth_fusing(table, without_forks, is_exported):
-            found.append(without_forks)
+        # The numbers of the junctions follow those of the table.
+        without_junctions = [task for task in members if task < task_count]
+        if len(without_junctions) > 1 and _is_worth_fusing(table, without_junctions, is_exported):
+            found.append(without_junctions)
     return found
 
 
@@ -96,36 +96,36 @@ def _describe_tasks(table: TaskTable, edges: Edges, is_mergeable: Mask, is_end: 
     return _Tasks(table.sources, edges, table.forms, layers, is_mergeable, is_end, order)
 
 
-def _add_forks(tasks: _Tasks) -> _Tasks:
-    """Puts a *fork* after each block of an unknown function that only known ones take. It stands for an identity, so
-    the consumers form a region with each other, although the block's own task stays outside."""
+def _add_junctions(tasks: _Tasks) -> _Tasks:
+    """Puts a *junction* after each block of an unknown function that only known ones take. It stands for an identity,
+    so the consumers form a region with each other, although the block's own task stays outside."""
     unknown = {form for form in set(tasks.forms) if form is not None and not form.code.preserves_inputs}
     if not unknown:
         return tasks
     count = len(tasks.sources)
-    is_forked = np.array([form in unknown for form in tasks.forms], np.bool_)
-    is_forked &= (tasks.count_uses() > 1) & ~tasks.is_end
-    is_forked[tasks.edges.sources[~tasks.is_mergeable[tasks.edges.readers]]] = False
-    forks = {task: fork for fork, task in enumerate(np.flatnonzero(is_forked).tolist(), count)}
-    if not forks:
+    has_junction = np.array([form in unknown for form in tasks.forms], np.bool_)
+    has_junction &= (tasks.count_uses() > 1) & ~tasks.is_end
+    has_junction[tasks.edges.sources[~tasks.is_mergeable[tasks.edges.readers]]] = False
+    junctions = {task: junction for junction, task in enumerate(np.flatnonzero(has_junction).tolist(), count)}
+    if not junctions:
         return tasks
     sources = []
     for own in tasks.sources:
-        sources.append(tuple([forks.get(source, source) for source in own]) if own else ())
-    for task in forks:
+        sources.append(tuple([junctions.get(source, source) for source in own]) if own else ())
+    for task in junctions:
         sources.append((task,))
-    order = [fork for task, fork in forks.items() if not sources[task]]
+    order = [junction for task, junction in junctions.items() if not sources[task]]
     for task in tasks.order:
         order.append(task)
-        if task in forks:
-            order.append(forks[task])
+        if task in junctions:
+            order.append(junctions[task])
     return _Tasks(
         sources,
         Edges.of(sources),
-        forms=[*tasks.forms, *[None] * len(forks)],
-        layers=np.concatenate([tasks.layers, tasks.layers[is_forked] + tasks.layers.max() + 1]),
-        is_mergeable=np.pad(tasks.is_mergeable, (0, len(forks)), constant_values=True),
-        is_end=np.pad(tasks.is_end, (0, len(forks))),
+        forms=[*tasks.forms, *[None] * len(junctions)],
+        layers=np.concatenate([tasks.layers, tasks.layers[has_junction] + tasks.layers.max() + 1]),
+        is_mergeable=np.pad(tasks.is_mergeable, (0, len(junctions)), constant_values=True),
+        is_end=np.pad(tasks.is_end, (0, len(junctions))),
         order=order,
     )
 
