@@ -255,7 +255,12 @@ OPTIONAL = [
         "programs of libraries that use Dask",
         "python/libraries/check --quick",
         needs=FULL,
-        paths=(".ci/pins/libraries-quick.txt", "python/libraries", "python/starling/_distributed"),
+        paths=(
+            ".ci/pins/libraries-quick.txt",
+            "python/libraries",
+            "python/starling/_dask_hooks/second_import.py",
+            "python/starling/_distributed",
+        ),
     ),
     Step(
         "oldest-versions",

@@ -13,7 +13,7 @@ import inspect
 import sys
 import types
 import warnings
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from starling import _fallbacks
@@ -391,7 +391,9 @@ def _replace_code(function: types.FunctionType, decorator: Decorator) -> None:
     original.__kwdefaults__ = function.__kwdefaults__
     vars(original).update(vars(function))
     function.__kwdefaults__ = {**(original.__kwdefaults__ or {}), "_starling_wrapper": decorator(original)}
-    function.__code__ = _call_wrapper.__code__
+    # Python deprecates giving a function another kind of code.
+    caller = _iterate_wrapper if inspect.isgeneratorfunction(function) else _call_wrapper
+    function.__code__ = caller.__code__
     # `inspect.signature` follows this.
     vars(function)["__wrapped__"] = original
 
@@ -399,3 +401,7 @@ def _replace_code(function: types.FunctionType, decorator: Decorator) -> None:
 def _call_wrapper(*args: Any, _starling_wrapper: Callable[..., Any], **kwargs: Any) -> Any:
     """Runs with the globals of another module, and so uses none."""
     return _starling_wrapper(*args, **kwargs)
+
+
+def _iterate_wrapper(*args: Any, _starling_wrapper: Callable[..., Any], **kwargs: Any) -> Generator[Any, Any, Any]:
+    return (yield from _starling_wrapper(*args, **kwargs))

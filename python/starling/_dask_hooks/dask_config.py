@@ -64,6 +64,14 @@ def install_patches() -> None:
     held_files.install(is_worker=False)
     remote_netcdf.install()
     numbagg_compiler.install()
+    import_hooks.after_import("distributed", _forward_second_import)
+
+
+def _forward_second_import(package: types.ModuleType) -> None:
+    if "__starling__" not in vars(package):
+        from starling._dask_hooks import second_import
+
+        second_import.install()
 
 
 def worker_environment(overrides: Mapping[str, Any] | None = None) -> dict[str, str]:

@@ -6,6 +6,35 @@ from typing import Final
 
 from starling._dask_compat.patches.row import Patch
 
+FORWARDED_FUNCTIONS: Final = {
+    "default_client": "default_client",
+    "fire_and_forget": "fire_and_forget",
+    "futures_of": "futures_of",
+    "get_client": "get_client",
+    "get_worker": "get_worker",
+    "progress": "progress",
+    "rejoin": "rejoin",
+    "secede": "secede",
+    "wait": "wait",
+    # A context manager has a closure, so its code cannot be replaced. That of its generator can.
+    "worker_client": "worker_client.__wrapped__",
+}
+"""The functions of `distributed` that lead to Starling's after a second import, each with its target."""
+FORWARDED_CLASSES: Final = (
+    *("as_completed", "get_task_stream", "performance_report"),
+    *("Event", "Lock", "MultiLock", "Queue", "Semaphore", "Variable"),
+)
+
+
+def _forwarded(name: str, member: str) -> Patch:
+    return Patch(
+        f"distributed:{member}",
+        "forwards the calls that concern Starling",
+        f"Dask's `{name}` does not work with Starling, and you must import it from `starling`",
+        "address, ..." if name == "get_client" else None,
+        in_place=name in FORWARDED_FUNCTIONS,
+    )
+
 
 def _get_client(cluster: str) -> Patch:
     return Patch(
@@ -26,6 +55,14 @@ def _in_takeover(target: str, reason: str) -> Patch:
 
 ROWS: Final[dict[str, Patch]] = {
     # Beside the real `distributed`.
+    **{f"forward_{name}": _forwarded(name, member) for name, member in FORWARDED_FUNCTIONS.items()},
+    **{f"forward_{name}": _forwarded(name, f"{name}.__new__") for name in FORWARDED_CLASSES},
+    "as_completed_arguments": _forwarded("as_completed", "as_completed.__init__"),
+    "killed_worker": Patch(
+        "distributed:KilledWorker",
+        "becomes a base of Starling's `KilledWorker`",
+        "Dask's `KilledWorker` does not catch Starling's, and you must import it from `starling`",
+    ),
     "closing_dask_clients": Patch(
         "distributed.client:_del_global_client",
         "keeps a closing client of `distributed` from resetting the scheduler",
