@@ -301,7 +301,12 @@ def submit_actor(
     if key is not None and (known := session.find(key)):
         return Future(known, client)
     name = name or f"{str(key or call_format.name_of(make))[:_LABEL_MAX]}-{uuid.uuid4().hex}"
-    call = call_format.pickle_call(call_format.pickle_function(_start), (name, make, args, kwargs, kept_as), {})
+    try:
+        call = call_format.pickle_call(call_format.pickle_function(_start), (name, make, args, kwargs, kept_as), {})
+    except TypeError:
+        # This raises an error that names the class and the argument, if an argument is the cause.
+        call_format.pickle_arguments(args, kwargs, (), make)
+        raise
     session.code.refresh()
     call = session.prepare_call(name, call)
     options = json.dumps({**json.loads(options or b"{}"), "actor": name}).encode()

@@ -179,6 +179,8 @@ class Client(
             address = getattr(address, "scheduler_address", address)
         if address is not None and not isinstance(address, (str, Cluster)):
             raise TypeError(f"a {type(address).__qualname__} is not a Starling cluster: give a node's address")
+        if not target:
+            connecting.refuse_web_link(address)
         options = connecting.cluster_options(options)
         # The worker has applied the settings of a task, and reading them could import Dask.
         settings = {} if task_context.current_slot() else user_settings()

@@ -49,6 +49,9 @@ _WORKER_NAME: Final = rf"{_PREFIX}-(\d+)"
 _DEFAULT_WORKERS_MAX: Final = 8
 """More workers would exchange more data, and run no more tasks."""
 
+_MEMORY_LIMIT: Final = re.compile(r"\s*(auto|none|\+?[\d._]+(e[+-]?\d+)?([kmgtpe]i?)?b?)\s*", re.IGNORECASE)
+"""All that the program may accept. It refuses a few of these."""
+
 
 class LocalCluster(Cluster):
     """A cluster on this machine. It shuts down on :meth:`close`, or when the program exits.
@@ -358,4 +361,9 @@ def _memory_option(limit: str | float | None) -> list[str]:
         return ["--memory-fraction", str(limit)]
     if limit is None or limit == 0:
         return ["--memory-limit", "none"]
+    if isinstance(limit, str) and not _MEMORY_LIMIT.fullmatch(limit.replace(" ", "")):
+        raise ValueError(
+            f"memory_limit={limit!r} is not a size: write it as '2GB' or '512MiB', as a number of bytes, or as a "
+            "fraction of the machine's memory such as 0.5"
+        )
     return ["--memory-limit", str(int(limit)) if isinstance(limit, (int, float)) else limit.replace(" ", "")]

@@ -8,6 +8,7 @@ of each call.
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import itertools
 import os
@@ -18,7 +19,7 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, Protocol, TypeAlias
 
-from starling._protocol import bundle_format, fingerprints, function_pickles, serialization, wire
+from starling._protocol import bundle_format, fingerprints, function_pickles, serialization, unpicklable, wire
 from starling._protocol.wire import Buffer, Received, Value
 from starling.errors import VersionMismatch
 
@@ -80,10 +81,12 @@ class StandIn:
 class PickledFunction:
     """A pickled function, from which calls and their keys are built."""
 
-    __slots__ = ("_digest", "head", "holder", "name")
+    __slots__ = ("_digest", "head", "holder", "name", "original")
 
-    def __init__(self, name: str, pickled: bytes, is_cacheable: bool) -> None:
+    def __init__(self, name: str, pickled: bytes, is_cacheable: bool, original: object = None) -> None:
         self.name = name
+        self.original = original
+        """The function itself, for messages."""
         flags = is_cacheable * _CACHEABLE | StandIn.is_used * _AS_DISTRIBUTED
         self.head = _HEAD.pack(*_PYTHON, flags, 0, len(pickled)) + pickled
         """The header and the pickled function: the prefix of the first buffer of each call."""
@@ -217,7 +220,7 @@ def pickle_function(function: Callable[..., Any]) -> PickledFunction:
     if not callable(function):
         raise TypeError(f"a {type(function).__qualname__} is not callable: the first argument is the function to call")
     pickled, is_constant = function_pickles.dumps(function)
-    return PickledFunction(name_of(function), pickled, is_constant and len(pickled) <= _CACHEABLE_BYTES_MAX)
+    return PickledFunction(name_of(function), pickled, is_constant and len(pickled) <= _CACHEABLE_BYTES_MAX, function)
 
 
 class FutureList:
@@ -244,17 +247,25 @@ class _Inputs(dict[Input, int]):
         return _input, (self.setdefault(future._task, len(self)),)
 
 
-def pickle_arguments(args: Any, kwargs: Any, first: Iterable[Input] = ()) -> PickledCall:
-    """Pickles a call's arguments. The futures among them become its inputs, after the tasks in `first`."""
+def pickle_arguments(args: Any, kwargs: Any, first: Iterable[Input] = (), function: object = None) -> PickledCall:
+    """Pickles a call's arguments. The futures among them become its inputs, after the tasks in `first`. An error names
+    the `function` and its argument, or those of a task of Dask among the arguments."""
     inputs = _Inputs()
     for task in first:
         inputs[task] = len(inputs)
-    return serialization.dumps_with_futures((args, kwargs), inputs.reduce), list(inputs)
+    try:
+        return serialization.dumps_with_futures((args, kwargs), inputs.reduce), list(inputs)
+    except TypeError as error:
+        call = args if function is None else unpicklable.Call(function, args, kwargs or {})
+        dumps = functools.partial(serialization.dumps_with_futures, reduce_future=inputs.reduce)
+        if error.__cause__ and (message := unpicklable.explain(call, error.__cause__, dumps, name_of)):
+            error.args = (message,)
+        raise
 
 
 def pickle_call(function: PickledFunction, args: Any, kwargs: Any, first: Iterable[Input] = ()) -> PickledCall:
     """Pickles a call, with inputs as in :func:`pickle_arguments`."""
-    return function.call(pickle_arguments(args, kwargs, first))
+    return function.call(pickle_arguments(args, kwargs, first, function.original))
 
 
 class InputSet:

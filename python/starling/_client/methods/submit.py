@@ -127,7 +127,7 @@ class SubmitMethods(ClientBase):
         session.check()
         if list in map(type, args):
             args = tuple(map(_compact_futures, args))
-        arguments = call_format.pickle_arguments(args, kwargs)
+        arguments = call_format.pickle_arguments(args, kwargs, (), function.original)
         for dependency in arguments[1]:
             if dependency._session is not session:
                 arguments = arguments[0], foreign_futures.adopt(self, arguments[1])
@@ -277,7 +277,11 @@ class SubmitMethods(ClientBase):
             return self._store_argument(value, pure)
         if call_count == 1:
             return value
-        pieces, inputs = call_format.pickle_arguments(value, None)
+        try:
+            pieces, inputs = call_format.pickle_arguments(value, None)
+        except TypeError:
+            # Pickling the first call raises it again, with the names of the function and the argument.
+            return value
         is_small = inputs or wire.nbytes(pieces) < SHARED_BYTES_MIN
         if is_small and not inputs and call_count >= SHARED_CALLS_MIN and may_load_slowly(value):
             return self._store_argument(value, pure)

@@ -22,6 +22,7 @@ from starling._protocol import wire
 from starling._protocol.wire import Connection
 
 _EXIT_SECONDS = 10.0
+_USAGE_EXIT_CODE: Final = 2
 _HAND_OVER_SECONDS = 60.0
 """How long the companion may take to hand fire-and-forget tasks over to the cluster."""
 _LOG = "error,openraft=off,starling_runtime=warn,starling_pyhost=warn"
@@ -131,7 +132,9 @@ class Companion:
         parent_socket.settimeout(None)
         if not frames:
             code = self._process.wait(_EXIT_SECONDS)
-            raise _join_error(f"{find_binary()} has ended with exit code {code}", "program_ended")
+            reason = self._usage_error() if code == _USAGE_EXIT_CODE else None
+            reason = reason or "its reason is on stderr, which for a notebook is in the log of Jupyter's server"
+            raise _join_error(f"{find_binary()} has ended with exit code {code}: {reason}", "program_ended")
         response: dict[str, Any] = json.loads(frames[0].body)
         if "error" in response:
             raise _join_error(response["error"], response.get("code", "other"))
@@ -141,6 +144,18 @@ class Companion:
                 f"{wire.PROTOCOL}: install both from the same build"
             )
         return response
+
+    def _usage_error(self) -> str | None:
+        """Has the program refuse its options once more. A notebook does not show stderr, which tasks need to keep."""
+        try:
+            # Without its socket the program cannot start anything, even if it accepts the options now.
+            ended = subprocess.run(
+                self._process.args, stdin=subprocess.DEVNULL, capture_output=True, timeout=_EXIT_SECONDS
+            )
+        except (OSError, subprocess.TimeoutExpired):
+            return None
+        message = ended.stderr.decode(errors="replace").strip().removeprefix("error: ").partition("\n\n")[0]
+        return message if ended.returncode == _USAGE_EXIT_CODE else None
 
     def close(self) -> None:
         """Disconnects, and shuts down the cluster if the companion started it."""

@@ -37,6 +37,16 @@ def refuse_certificates(security: object) -> None:
         )
 
 
+def refuse_web_link(address: object) -> None:
+    # The message leaves out the link, since a dashboard's has a token.
+    if isinstance(address, str) and address.strip().lower().startswith(("http://", "https://")):
+        raise ValueError(
+            "the address is an http link, like that of a dashboard, and not the address of a cluster: give the "
+            "scheduler's address, such as 'tcp://HOST:8786', which is `client.scheduler.address` or "
+            "`cluster.scheduler_address` in the program that has started it"
+        )
+
+
 def cluster_options(options: dict[str, Any]) -> dict[str, Any]:
     """Filters a client's keyword arguments down to the options for its cluster."""
     for name in ("serializers", "deserializers"):
