@@ -176,6 +176,8 @@ class Future:
             raise self._task.timeout_error()
         if self._task._session.output_handlers:
             await event_loop.in_thread(self._task._session.show_output)
+        if self._task.failure is not None and self._task.failure.load_uncut is not None:
+            await event_loop.in_thread(self._task.failure.load_uncut)
         if self._task._value is not None or self._task.failure is not None:
             return get_value(time_left())
         return await event_loop.in_thread(get_value, time_left())

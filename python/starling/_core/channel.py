@@ -19,9 +19,10 @@ from typing import Any, Final
 from starling import errors
 from starling._core.background_warnings import show_warning
 from starling._core.deferral import Deferrals
+from starling._core.large_errors import LargeErrors
 from starling._core.rpc_request import RpcRequest
 from starling._core.task import FINISHED, LOST, PENDING, Failure, Fetch, Latch, Task
-from starling._protocol import wire
+from starling._protocol import error_format, wire
 from starling._protocol.task_keys import TaskKeys
 from starling._protocol.wire import Connection, Frame, Value
 
@@ -34,6 +35,7 @@ class Channel:
     """The base class of `Session`."""
 
     deferrals: Deferrals
+    large_errors: LargeErrors
 
     def __init__(self, connection: Connection, first_number: int) -> None:
         self._connection = connection
@@ -158,6 +160,8 @@ class Channel:
         if failure.reason in (errors.WORKERS_LOST, errors.PROCESS_ENDED):
             dependent, _, key = self._cause
             failure.key = key if dependent == task.number and key is not None else task.key
+        if location := error_format.location_of(failure.pickled):
+            failure.load_uncut = self.large_errors.prefetch(location)
         return failure
 
     def _key_of(self, number: int) -> Any:

@@ -15,6 +15,7 @@ from starling import errors
 from starling._code.sender import CodeSender
 from starling._core.channel import Channel
 from starling._core.deferral import Deferrals
+from starling._core.large_errors import LargeErrors
 from starling._core.rpc_request import RpcRequest
 from starling._core.task import CANCELLED, ERROR, FINISHED, LOST, PENDING, Failure, Released, Task
 from starling._protocol import wire
@@ -51,6 +52,7 @@ class Session(Channel):
         """Why the `starling` binary cannot run queries, with advice. `None` if it can, or did not report."""
         self.code = CodeSender()
         self.deferrals = Deferrals(self)
+        self.large_errors = LargeErrors(self)
         super().__init__(connection, first_number)
 
     def submit(

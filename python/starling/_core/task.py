@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
-from starling._protocol import error_format, serialization, wire
+from starling._protocol import error_format, exception_pickles, serialization, wire
 from starling._protocol.wire import Buffer, Received
 
 if TYPE_CHECKING:
@@ -23,6 +23,10 @@ CANCELLED: Final = "cancelled"
 LOST: Final = "lost"
 
 _FAILED: Final = struct.Struct("<BI")
+_UNCUT_IS_LOST: Final = (
+    "The uncut exception cannot be fetched: its worker has left, does not answer, or has dropped it for newer ones. "
+    "Run the task again to get it."
+)
 
 
 class Latch:
@@ -49,12 +53,14 @@ class Latch:
 class Failure:
     """The reason why a task has no result."""
 
-    __slots__ = ("key", "pickled", "reason", "text")
+    __slots__ = ("key", "load_uncut", "pickled", "reason", "text")
 
     def __init__(self, reason: int, text: str, pickled: bytes = b"") -> None:
         self.reason, self.text, self.pickled = reason, text, pickled
         self.key: Any = None
         """The key of the task that has killed its workers, if that is the reason."""
+        self.load_uncut: Callable[[], bytes | None] | None = None
+        """Set if `pickled` is cut. It waits for the rest: see `large_errors.py`."""
 
     @classmethod
     def of(cls, body: bytes) -> Failure:
@@ -68,7 +74,10 @@ class Failure:
 
     def exception(self) -> BaseException:
         """A new exception object each time, since raising one changes it."""
-        error = error_format.unpack(self.reason, self.text, self.pickled)
+        uncut = self.load_uncut() if self.load_uncut else None
+        error = error_format.unpack(self.reason, self.text, self.pickled, uncut_records=uncut)
+        if self.load_uncut and uncut is None:
+            exception_pickles.add_note(error, _UNCUT_IS_LOST)
         if self.key is not None and isinstance(error, errors.KilledWorker):
             error.task = self.key
         return error

@@ -26,7 +26,7 @@ _PARQUET_CLEANUP: Final = f"{_PACKAGE}_shuffle/frames/stale_files.py"
 """Its tasks are part of a known writer."""
 _NUMBA_CACHE: Final = f"{_PACKAGE}_dask_compat/numba_cache.py"
 """Its files do not affect any result."""
-_QUIET_OWN_PATHS: Final = ("_code", "_resume", "_settings", "_worker/host_variables.py")
+_QUIET_OWN_PATHS: Final = ("_code", "_core/error_files.py", "_resume", "_settings", "_worker/host_variables.py")
 
 
 class Origin(enum.Enum):

@@ -1,0 +1,67 @@
+"""The files in which a worker keeps the errors that are too large for the scheduler. `large_errors.py` fetches them.
+
+They are files, since the process that has raised one may be busy or gone by then. All processes of a worker share them.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from starling._core import task_context
+from starling._protocol.error_format import Location
+
+_TOTAL_BYTES_MAX: Final = 256 * 1024 * 1024
+_FILES_MAX: Final = 1000
+_NAME: Final = re.compile(r"\d{20}-[0-9a-f]{16}-\d+")
+"""Names sort by age, and have the size, so that one listing tells what to delete."""
+
+
+def store(records: bytes) -> Location | None:
+    """Writes a file, and deletes the oldest ones beyond the limits. `None` if that fails, as on a full disk."""
+    name = f"{time.time_ns():020}-{os.urandom(8).hex()}-{len(records)}"
+    try:
+        folder = _folder()
+        folder.mkdir(exist_ok=True)
+        _make_room(folder, len(records))
+        try:
+            (folder / name).write_bytes(records)
+        except OSError:
+            (folder / name).unlink(missing_ok=True)
+            raise
+    except (OSError, ValueError):
+        return None
+    return Location(task_context.get_worker().address, name, len(records))
+
+
+def read(names: Sequence[str]) -> list[bytes | None]:
+    """Referenced by pickles: the content of each file, or `None` if it is gone."""
+    folder = _folder()
+    contents: list[bytes | None] = []
+    for name in names:
+        try:
+            contents.append((folder / name).read_bytes() if _NAME.fullmatch(name) else None)
+        except OSError:
+            contents.append(None)
+    return contents
+
+
+def _folder() -> Path:
+    return Path(task_context.get_worker().local_directory, ".starling-errors")
+
+
+def _make_room(folder: Path, nbytes: int) -> None:
+    # NFS adds files of its own, whose names begin with a full stop.
+    names = sorted(name for name in os.listdir(folder) if name[0] != ".")
+    sizes = [int(name.rpartition("-")[2]) for name in names]
+    count, total = len(names) + 1, sum(sizes) + nbytes
+    for name, size in zip(names, sizes, strict=True):
+        if count <= _FILES_MAX and total <= _TOTAL_BYTES_MAX:
+            break
+        # Another process may have deleted it.
+        (folder / name).unlink(missing_ok=True)
+        count, total = count - 1, total - size
