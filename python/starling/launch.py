@@ -17,11 +17,12 @@ import sys
 from collections.abc import Sequence
 from typing import Final
 
-from starling import errors
+from starling import _os, errors
 from starling._clusters.deploy import command_line, job_files
 from starling._clusters.deploy.command_line import CommandLine, NodeOptions
 from starling._clusters.deploy.companion import find_binary
 from starling._clusters.deploy.program import LOCAL_DIRECTORY
+from starling._clusters.deploy.shared_imports import SharedImports
 from starling._core.addresses import DEFAULT_PORT, is_ticket
 from starling._settings import config, nodes
 from starling.plugins._preload import Preload
@@ -107,11 +108,20 @@ def _prepare_worker(line: CommandLine, is_dask_command: bool) -> tuple[NodeOptio
             options["--listen"] = command_line.loopback_address_for(options["--join"])
     preload = Preload.of(line.dask["--preload"], rest or None)
     os.environ.update(preload.environment())
+    imports = SharedImports.take_proposal()
+    if not preload.scripts and "--devices" not in line.node:
+        os.environ.update(imports.node_variables(os.environ, _slots_of(options | line.node)))
     options["--python"] = line.dask["--python"] or sys.executable
     # The option makes the node start its processes at once. Source code from the settings may hold credentials.
     if line.dask["--preload"] or not preload.has_source_code:
         options["--preload"] = preload.scripts
     return options, [] if line.dask["--preload"] else rest
+
+
+def _slots_of(options: NodeOptions) -> int:
+    """The node's number of slots, or an upper bound. The node itself reports a value that is not a number."""
+    threads = str(options["--threads"])
+    return (int(threads) if threads.isdecimal() else 0) or _os.cpu_count()
 
 
 if __name__ == "__main__":

@@ -19,8 +19,9 @@ from starling import _os
 from starling._clusters.deploy import connecting, program
 from starling._clusters.deploy.companion import Companion
 from starling._clusters.deploy.devices import Devices, device_arguments
-from starling._clusters.deploy.program import IMPORTS_VARIABLE, ClientProgram, shared_imports
 from starling._clusters.deploy.program import LOCAL_DIRECTORY as LOCAL_DIRECTORY
+from starling._clusters.deploy.program import ClientProgram
+from starling._clusters.deploy.shared_imports import SharedImports
 from starling._core import open_clients
 from starling._core.event_loop import awaitable, blocking
 from starling._dask_hooks import dask_config
@@ -202,8 +203,9 @@ class LocalCluster(Cluster):
         self._folder = os.path.join(parent, f"starling-{uuid.uuid4().hex}")
         environment |= {**env, LOCAL_DIRECTORY: self._folder}
         if self._program is not None and not self._preload.scripts and not device_options:
-            inherited = {**os.environ, **environment}
-            environment[IMPORTS_VARIABLE] = inherited.get(IMPORTS_VARIABLE, shared_imports(inherited))
+            # Without both numbers, the workers divide the cores, or are added later.
+            slots = workers * (threads_per_worker or 0) or max(workers, _os.cpu_count())
+            environment |= SharedImports.of_this_program().node_variables(os.environ | environment, slots)
         self._first_workers, self._arguments, self._environment = workers, arguments, environment
         self._shares_memory = "--shared" in arguments
         is_loopback = scheduler["host"] in (None, "127.0.0.1", "localhost") and not scheduler["interface"]

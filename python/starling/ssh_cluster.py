@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from starling._clusters.deploy.command_line import WORKER_ENVIRONMENT, format_options
 from starling._clusters.deploy.remote_clusters import SchedulerOptions, refuse_certificates, write_secret
+from starling._clusters.deploy.shared_imports import SharedImports
 from starling._clusters.deploy.ssh import Host, RemoteNode, logger
 from starling._core.addresses import unparse_host_port
 from starling._core.durations import deadline, seconds
@@ -109,6 +110,7 @@ class SSHCluster(Cluster):
         if argv := workers.pop("preload_argv", None):
             overrides["distributed.worker.preload-argv"] = list(argv)
         self._worker_arguments, self._worker_environment = _arguments(workers), export(overrides)
+        self._worker_environment |= SharedImports.of_this_program().proposal()
         if env:
             self._worker_environment[WORKER_ENVIRONMENT] = json.dumps(env)
         limit = workers.get("memory_limit")

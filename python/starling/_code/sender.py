@@ -179,7 +179,7 @@ class CodeSender:
         self.refresh()
         bundle = self._bundle_of_call(call) if self.is_needed() else None
         if bundle is None:
-            return call[0]
+            return call_bundles.mark_as_set_up(call[0]) if sets_up else call[0]
         self._check_modules(bundle)
         return call_bundles.attach_trailer(call[0], bundle, sets_up)
 

@@ -17,7 +17,7 @@ from starling._protocol.wire import Buffer, Received
 _FLAGS_AT: Final = 2
 _AS_INPUT: Final = 32
 _AS_TRAILER: Final = 64
-_SETS_UP: Final = 128
+SETS_UP: Final = 128
 HAS_BUNDLE: Final = _AS_INPUT | _AS_TRAILER
 
 
@@ -40,8 +40,15 @@ def attach_input(call: PickledCall, bundle: Bundle, holder: Input) -> PickledCal
 
 def attach_trailer(pieces: Sequence[Buffer], bundle: Bundle, sets_up: bool) -> list[Buffer]:
     """Embeds the bundle, for a call that bypasses the scheduler."""
-    first = _with_flags(pieces[0], _AS_TRAILER | sets_up * _SETS_UP, bundle)
+    first = _with_flags(pieces[0], _AS_TRAILER | sets_up * SETS_UP, bundle)
     return [bundle_format.with_trailer(first, bundle.encoded), *pieces[1:]]
+
+
+def mark_as_set_up(pieces: Sequence[Buffer]) -> list[Buffer]:
+    """Flags a call of `client.run` that needs no bundle."""
+    first = bytearray(pieces[0])
+    first[_FLAGS_AT] |= SETS_UP
+    return [bytes(first), *pieces[1:]]
 
 
 def _with_flags(piece: Buffer, flags: int, bundle: Bundle) -> bytes:
@@ -67,7 +74,7 @@ def attachment_of(call: Received, inputs: list[Received]) -> Attachment | None:
         return None
     first = wire.pieces_of(call)[0]
     if flags & _AS_TRAILER:
-        return Attachment(bundle_format.trailer_of(first) or b"", None, bool(flags & _SETS_UP))
+        return Attachment(bundle_format.trailer_of(first) or b"", None, bool(flags & SETS_UP))
     index = end - 1 - _has_shared_function(first)
     return Attachment(wire.pieces_of(inputs[index])[0], index, False)
 

@@ -85,6 +85,8 @@ SECEDES: Final = 32
 """The WAITS and GOES_ON flag for a task that has seceded, and so keeps running."""
 FOR_STORE: Final = 64
 """Beside `SECEDES`: the task waits for an object store, and takes turns with the other tasks of its process."""
+OUTDATED_FORK: Final = 128
+"""The RETURN and RAISED flag with which a forked process asks to be replaced, unless it has run a task."""
 
 HEADER: Final = struct.Struct("<IBBHQ")
 _HEADER_BYTES: Final = HEADER.size
@@ -482,6 +484,12 @@ def encode_frame(frame: Frame) -> bytes:
     """A received frame, for forwarding together with its descriptor."""
     descriptors = _LONG_BODY if len(frame.body) > BODY_MAX else frame.descriptor >= 0
     return HEADER.pack(len(frame.body), frame.kind, descriptors, frame.flags, frame.number) + frame.body
+
+
+def with_flag(frame: bytes, flag: int) -> bytes:
+    """Adds a flag to an encoded frame."""
+    length, kind, descriptors, flags, number = HEADER.unpack_from(frame)
+    return HEADER.pack(length, kind, descriptors, flags | flag, number) + frame[_HEADER_BYTES:]
 
 
 def forwarding_frame(kind: int, number: int, value: Received) -> tuple[bytes, int]:

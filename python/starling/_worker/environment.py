@@ -16,7 +16,8 @@ import cloudpickle
 
 from starling import _distributed
 from starling._clusters.deploy import program as program_module
-from starling._clusters.deploy.program import IMPORTS_VARIABLE, MAIN_IN_TASKS, ClientProgram
+from starling._clusters.deploy.program import MAIN_IN_TASKS, ClientProgram
+from starling._clusters.deploy.shared_imports import IMPORTS_VARIABLE, OPTIONAL_VARIABLE
 from starling._core import open_clients
 from starling._dask_compat import bag_maps, held_files, patching, remote_netcdf
 from starling._protocol import full_collections
@@ -54,6 +55,7 @@ def preparing() -> Iterator[None]:
         _distributed.as_distributed()
     yield
     os.environ.pop(IMPORTS_VARIABLE, None)
+    os.environ.pop(OPTIONAL_VARIABLE, None)
     if program is not None and program.script is not None:
         _import_script(program.script, program.module)
     open_clients.serve_tasks(has_real)

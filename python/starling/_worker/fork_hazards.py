@@ -9,6 +9,7 @@ import pickle
 import random
 import sys
 import types
+from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
@@ -38,8 +39,8 @@ class ForkHazards:
         shared = module.get_bit_generator()
         self._generators += [shared, *gc.get_referents(shared)]
 
-    def find(self) -> str | None:
-        """What the imports have done that rules out a fork, if anything."""
+    def find(self, own_descriptors: Collection[int]) -> str | None:
+        """What the imports have done that rules out a fork, if anything. They have not opened `own_descriptors`."""
         threads = [(task / "comm").read_text().strip() for task in Path("/proc/self/task").iterdir()]
         if len(threads) - threads.count(_FORK_SAFE_THREAD) > 1:
             return "started a thread, which a forked process would lack"
@@ -48,14 +49,17 @@ class ForkHazards:
         for package in _NATIVE_GENERATORS:
             if package in sys.modules:
                 return f"seeded the random generator of {package}, which would give all processes the same numbers"
-        if self._find_shared_object() is None:
+        if self._find_shared_object(own_descriptors) is None:
             return None
         # It may be garbage. A collection takes too long to run without a reason.
+        gc.unfreeze()
         gc.collect()
-        return self._find_shared_object()
+        return self._find_shared_object(own_descriptors)
 
-    def _find_shared_object(self) -> str | None:
+    def _find_shared_object(self, own_descriptors: Collection[int]) -> str | None:
         for descriptor, name in _open_files().items():
+            if int(descriptor) in own_descriptors:
+                continue
             if self._files.get(descriptor) != name and name not in _STATELESS_FILES:
                 return f"left {name!r} open, which all processes would share"
         if _shared_mappings() - self._mappings:

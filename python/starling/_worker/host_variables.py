@@ -20,6 +20,11 @@ _applied: dict[str, str | None] = {}
 _is_polling = False
 
 
+def have_changed() -> bool:
+    """True if a variable has changed since the node started."""
+    return PATH is not None and os.path.exists(PATH)
+
+
 def refresh() -> None:
     """Applies the changes now, and from then on every second, for the sake of long tasks and actors."""
     global _is_polling

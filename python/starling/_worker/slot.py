@@ -23,7 +23,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from starling import errors
-from starling._code import importer
+from starling._code import importer, outdated_forks
 from starling._core import kernel_library, open_clients, task_context, thread_context
 from starling._core.session import Session
 from starling._core.task_context import functions_by_thread
@@ -160,7 +160,10 @@ class Slot:
 
     def _run_and_report(self, call: ReceivedCall) -> None:
         try:
-            self._connection.write(*self._run(*call))
+            frame, descriptor = self._run(*call)
+            if outdated_forks.is_outdated and not outdated_forks.has_subprocess():
+                frame = wire.with_flag(frame, wire.OUTDATED_FORK)
+            self._connection.write(frame, descriptor)
         finally:
             # Only now: if the next task crashed the process before that report, this one would run again.
             if self.turns is not None:
@@ -262,6 +265,9 @@ class Slot:
                 importer.hide_unused()
             if flags & call_format.SAVE_REQUEST_FLAGS == call_format.HAS_SAVE_REQUEST:
                 recording = _recording_class()(whole_call)
+            if flags & call_bundles.SETS_UP:
+                with outdated_forks.SetUpWatch():
+                    return _run(number, call, inputs, thread, recording)
             if plugin_host.observers and (key := task_keys.observed_key(whole_call)) is not None:
                 with plugin_host.observed(key):
                     return _run(number, call, inputs, thread, recording)

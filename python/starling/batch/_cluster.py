@@ -12,6 +12,7 @@ from typing import Any, Final
 from starling._clusters.deploy import job_files
 from starling._clusters.deploy.remote_clusters import SchedulerOptions, refuse_certificates, write_secret
 from starling._clusters.deploy.scaler import Policy
+from starling._clusters.deploy.shared_imports import SharedImports
 from starling._core import event_loop
 from starling._core.event_loop import awaitable
 from starling._settings import export
@@ -188,7 +189,8 @@ class JobQueueCluster(Cluster):
         credential = self._secret_file
         if self.job_cls._transfers_files:
             self._queue.delete_on_close(credential := job_files.write_ticket(folder, self._secret_file, address))
-        if environment_file := job_files.write_environment(folder, export()):
+        variables = export() | SharedImports.of_this_program().proposal()
+        if environment_file := job_files.write_environment(folder, variables):
             self._queue.delete_on_close(environment_file)
         self._scheduler_contact = f"tcp://{address}"
         self._job_context = self._job_context._replace(

@@ -16,7 +16,7 @@ import types
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from starling._code import importer
+from starling._code import importer, outdated_forks
 from starling._core import event_loop, thread_context
 from starling._protocol import main_thread, serialization
 from starling._protocol.task_keys import TaskKeys
@@ -115,7 +115,8 @@ def _set_up(registration: _Registration) -> bool:
     state.current, registration.numbered_steps = registration, 0
     try:
         plugin = state.plugins[registration.name] = serialization.loads(registration.pieces)
-        _call(plugin, "setup", registration.worker)
+        with outdated_forks.SetUpWatch():
+            _call(plugin, "setup", registration.worker)
     except (Exception, SystemExit) as error:
         state.plugins.pop(registration.name, None)
         if registration.error is None:

@@ -198,3 +198,13 @@ def test_jobs_try_the_default_route_and_then_the_other_networks(tmp_path: Path) 
         pytest.skip("network-namespaces: unshare or ip cannot make a network")
     command = [*isolated, sys.executable, "-c", TWO_NETWORKS, str(tmp_path), str(int(TIMEOUT_SECONDS))]
     subprocess.run(command, env=environment, check=True)
+
+
+@pytest.mark.linux_only
+def test_a_job_imports_the_clients_modules_once(options: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("STARLING_IMPORTS", "colorsys")
+    with (
+        LocalCluster(1, job_script_prologue=["unset STARLING_IMPORTS"], **options) as cluster,
+        Client(cluster) as client,
+    ):
+        assert client.submit(lambda: "colorsys" in sys.modules).result(TIMEOUT_SECONDS)

@@ -141,3 +141,17 @@ def test_an_unknown_host_key_is_rejected(options: Options) -> None:
 def test_invalid_arguments_have_helpful_errors(options: Options, arguments: Options, message: str) -> None:
     with pytest.raises((TypeError, ValueError), match=message):
         SSHCluster(**{"hosts": [HOST], **options, **arguments})
+
+
+@pytest.mark.linux_only
+@pytest.mark.parametrize(
+    ("own_variables", "imported"),
+    [({}, {"colorsys"}), ({"STARLING_IMPORTS": "sched"}, {"sched"}), ({"OMP_NUM_THREADS": "2"}, set())],
+)
+def test_a_node_imports_the_clients_modules_unless_it_has_own_variables(
+    options: Options, monkeypatch: pytest.MonkeyPatch, own_variables: dict[str, str], imported: set[str]
+) -> None:
+    monkeypatch.setenv("STARLING_IMPORTS", "colorsys")
+    options = options | {"worker_options": options["worker_options"] | {"env": own_variables}}
+    with SSHCluster([HOST] * 2, **options) as cluster, Client(cluster, set_as_default=False) as client:
+        assert client.submit(lambda: {"colorsys", "sched"} & sys.modules.keys()).result() == imported

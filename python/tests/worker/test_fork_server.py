@@ -10,7 +10,7 @@ import pytest
 from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, KilledWorker
-from starling._clusters.deploy.program import _FORK_SAFE, shared_imports
+from starling._clusters.deploy.shared_imports import _FORK_SAFE
 
 pytestmark = [pytest.mark.linux_only, pytest.mark.slow]
 
@@ -92,12 +92,48 @@ def test_the_default_packages_are_forked():
         assert client.submit(describe).result()[1] is True
 
 
-def test_a_program_with_arrays_shares_their_packages_unless_those_have_threads(monkeypatch):
-    monkeypatch.setattr(sys, "modules", {"pandas": None})
-    assert shared_imports({}) == ""
-    sys.modules["xarray"] = None
-    assert shared_imports({}).startswith("dask.array,pandas,xarray,zarr,")
-    assert shared_imports({"OMP_NUM_THREADS": "4"}) == ""
+@pytest.fixture
+def start_with_optional(tmp_path, monkeypatch):
+    """Starts a cluster whose optional module has this source. A held server is ready once the file `go` exists."""
+
+    def start_cluster(source, is_held=False):
+        gate = f"import os, time\nwhile not os.path.exists({str(tmp_path / 'go')!r}): time.sleep(0.01)"
+        (tmp_path / "required.py").write_text(gate if is_held else "")
+        (tmp_path / "optional.py").write_text(f"import pathlib, time; folder = pathlib.Path(__file__).parent\n{source}")
+        monkeypatch.syspath_prepend(tmp_path)
+        monkeypatch.setenv("STARLING_OPTIONAL_IMPORTS", "optional")
+        return start("numpy.random,required,optional")
+
+    return start_cluster
+
+
+def has_optional():
+    return "optional" in sys.modules
+
+
+def test_later_forks_have_the_optional_imports(start_with_optional, tmp_path):
+    with start_with_optional("(folder / 'imported').touch()") as client:
+        until((tmp_path / "imported").exists)
+        assert client.submit(has_optional).result()
+        assert client.submit(describe).result()[1] is True
+
+
+def test_an_optional_import_that_hangs_delays_neither_the_first_task_nor_the_end(start_with_optional, tmp_path):
+    with start_with_optional("(folder / 'begun').touch(); time.sleep(9999)", is_held=True) as client:
+        first_task = client.submit(os.getpid)
+        until(lambda: any(client.processing().values()))
+        (tmp_path / "go").touch()
+        process = psutil.Process(first_task.result())
+        server = process.parent()
+        until((tmp_path / "begun").exists)
+    until(lambda: not server.is_running() or server.status() == psutil.STATUS_ZOMBIE)
+
+
+def test_an_optional_import_with_a_hazard_ends_the_forking(start_with_optional, tmp_path, capfd):
+    with start_with_optional("table = open(__file__); (folder / 'imported').touch()") as client:
+        until((tmp_path / "imported").exists)
+        assert client.submit(describe).result()[1] is False
+    assert "optional.py' open" in capfd.readouterr().err
 
 
 def test_a_forked_process_counts_only_for_its_own_worker():

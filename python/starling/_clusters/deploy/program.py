@@ -9,7 +9,6 @@ import json
 import os
 import sys
 import threading
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -24,11 +23,6 @@ it."""
 _DESCRIPTION: Final = "STARLING_PROGRAM_PART_"
 """The prefix of the numbered variables that hold a :class:`ClientProgram`. Linux limits the length of each."""
 _PART_BYTES: Final = 100_000
-IMPORTS_VARIABLE: Final = "STARLING_IMPORTS"
-"""The environment variable with the modules that a node imports once for all its processes, separated by commas."""
-_FORK_SAFE: Final = ("pandas", "dask.dataframe", "xarray", "scipy.ndimage", "sklearn", "numbagg")
-"""Their imports start no thread and open no file of data."""
-_THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS")
 MAIN_IN_TASKS: Final = "__mp_main__"
 """The name under which processes import the script, as with `multiprocessing`."""
 
@@ -77,18 +71,6 @@ class ClientProgram(NamedTuple):
         while part := os.environ.pop(f"{_DESCRIPTION}{len(parts)}", ""):
             parts.append(part)
         return cls(*json.loads("".join(parts))) if parts else None
-
-
-def shared_imports(environment: Mapping[str, str]) -> str:
-    """The default of :data:`IMPORTS_VARIABLE` for workers with this environment: what this program's arrays need."""
-    has_threads = any(environment.get(name, "1") != "1" for name in _THREAD_VARIABLES)
-    if has_threads or not {"xarray", "dask.array"} & sys.modules.keys():
-        return ""
-    # xarray imports these only once it has opened a store.
-    later = ("zarr", "flox.xarray", "flox.dask") if "xarray" in sys.modules else ()
-    return ",".join(
-        ("dask.array", *filter(sys.modules.__contains__, _FORK_SAFE), *later, "starling._blocks.interpreter")
-    )
 
 
 def _package_parent(member: str) -> str:

@@ -22,6 +22,7 @@ from starling._clusters.deploy import connecting, program
 from starling._clusters.deploy.companion import Companion
 from starling._clusters.deploy.devices import Devices, device_arguments
 from starling._clusters.deploy.program import LOCAL_DIRECTORY, ClientProgram
+from starling._clusters.deploy.shared_imports import SharedImports
 from starling._clusters.servers import options as server_options
 from starling._clusters.servers import worker_plugins
 from starling._clusters.servers.node import SCHEDULER_CLOSING, Node, logger
@@ -104,7 +105,8 @@ class WorkerNode(Node):
         if resources:
             self._arguments += ["--resources", ",".join(f"{key}={amount}" for key, amount in resources.items())]
         self._arguments += ["--secret-file", os.fspath(secret_file)] if secret_file else []
-        self._arguments += device_arguments(devices, not self._has_threads)
+        device_options = device_arguments(devices, not self._has_threads)
+        self._arguments += device_options
         self._host, self._port, self._interface = host, port, interface
         self._death_timeout = seconds(death_timeout) or _JOIN_SECONDS
         self._lifetime = nodes.lifetime_of(settings)
@@ -116,6 +118,9 @@ class WorkerNode(Node):
         self._program = None if self._has_threads else ClientProgram.of_this_process(self.env.get("PYTHONPATH", ""))
         self._environment = dask_config.worker_environment(overrides)
         self._environment |= {} if self._program is None else self._program.environment()
+        if self._program is not None and not self._preload.scripts and not device_options:
+            inherited = os.environ | self._environment | self.env
+            self._environment |= SharedImports.of_this_program().node_variables(inherited, self.nthreads)
         self._threads: ThreadHost | None = None
 
     # Starting.

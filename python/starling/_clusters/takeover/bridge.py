@@ -25,6 +25,7 @@ from typing import Any, Final
 import dask.config
 from distributed.security import Security
 
+from starling._clusters.deploy import shared_imports
 from starling._clusters.takeover.agents import installation
 from starling._clusters.takeover.agents.comms import (
     CONNECTION_ERRORS,
@@ -149,6 +150,7 @@ class _Bridge:
     async def _begin(self) -> Any:
         """Starts the scheduler's agent unless it runs, and opens the conversation with it."""
         sources = {path.stem: path.read_text("utf-8") for path in Path(installation.__file__).parent.glob("*.py")}
+        sources["shared_imports"] = Path(shared_imports.__file__).read_text("utf-8")
         answer = await self._call({"op": "run_function", "function": pickle.dumps(Loaded(sources, "scheduler_agent"))})
         if answer["status"] != "OK":
             raise TakeoverError(
@@ -160,6 +162,7 @@ class _Bridge:
     async def _poll(self, comm: Any) -> None:
         settings = self._settings
         hello = {"id": settings.id, "release": list(self._release), "secret": self._secret, "lease": settings.lease}
+        hello["imports"] = settings.imports._asdict()
         self._is_connected = True
         status = await ask(comm, hello)
         while not status["failure"]:

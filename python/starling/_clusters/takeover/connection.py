@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from starling import errors
 from starling._clusters.deploy.companion import Companion, find_binary
+from starling._clusters.deploy.shared_imports import SharedImports
 from starling._clusters.takeover.status import TakeoverStatus
 from starling._clusters.takeover.target import Settings, Target, is_closed
 from starling._core import addresses, dataset_names
@@ -84,6 +85,7 @@ class Takeover:
             program=os.path.realpath(shutil.which(program) or program),
             listeners={service: listener.fileno() for service, listener in self._listeners.items()},
             secret=None,
+            imports=SharedImports.of_this_program(),
             **target.connection_settings(),
         )
         self._start_bridge()

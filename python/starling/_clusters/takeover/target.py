@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 import cloudpickle
 
+from starling._clusters.deploy.shared_imports import SharedImports
 from starling._settings.security import Security, has_certificates
 
 
@@ -31,6 +32,7 @@ class Settings(NamedTuple):
     """The file descriptor of the local socket for each service of the takeover."""
     secret: str | None
     """That of the takeover, if an earlier bridge has learned it."""
+    imports: SharedImports
 
 
 def is_closed(source: object) -> bool:

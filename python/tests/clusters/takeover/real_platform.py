@@ -265,6 +265,25 @@ class TestOneTakeover:
         slowly_until(lambda: "starling" not in cluster.scheduler.handlers)
 
 
+def test_a_node_imports_the_clients_modules_once_until_a_variable_changes(monkeypatch):
+    class Process:
+        def is_forked(self):
+            return "wave" in sys.modules
+
+    def is_new_process_forked():
+        return client.submit(Process, actor=True, pure=False).result().is_forked().result()
+
+    monkeypatch.delenv("STARLING_IMPORTS")
+    with empty_cluster() as cluster, distributed.Client(cluster, set_as_default=False) as platform:
+        cluster.scale(1)
+        platform.wait_for_workers(1, TIMEOUT_SECONDS)
+        monkeypatch.setenv("STARLING_IMPORTS", "wave")
+        with Client(cluster.scheduler_address, timeout=TIMEOUT_SECONDS, set_as_default=False) as client:
+            assert is_new_process_forked()
+            platform.register_plugin(SlowLogin("token"))
+            assert not is_new_process_forked()
+
+
 def test_an_idle_timeout_fails_calls_with_its_reason():
     with empty_cluster() as cluster, Client(cluster.scheduler_address, timeout=TIMEOUT_SECONDS) as client:
         cluster.scheduler.idle_timeout = 0.5

@@ -7,6 +7,7 @@ import types
 from typing import Any, Final
 
 PACKAGE: Final = "starling._clusters.takeover.agents"
+_SHARED_IMPORTS: Final = "starling._clusters.deploy.shared_imports"
 _BOOTSTRAP: Final = "exec(sources['loader'], (scope := {})) or scope['load'](sources, module)"
 
 
@@ -16,7 +17,7 @@ def load(sources: dict[str, str], name: str) -> Any:
 
     def import_agent(path: str, *arguments: Any) -> types.ModuleType:
         package, _, member = path.rpartition(".")
-        if package != PACKAGE:
+        if package != PACKAGE and path != _SHARED_IMPORTS:
             return builtins.__import__(path, *arguments)
         if member not in modules:
             module = modules[member] = types.ModuleType(path)

@@ -78,6 +78,8 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
         self._secret = self._dashboard_token = ""
         self._files: FileStore | None = None
         """Set by the first client, together with the secret."""
+        self._imports: dict[str, list[str]] = {}
+        """The fields of the first client's `SharedImports`."""
         self._leases: dict[str, float] = {"": _FIRST_CLIENT_SECONDS}
         """The seconds until each client counts as dead. The first entry waits for the client that has sent this."""
         self._workers: dict[object, dict[str, Any]] = {}
@@ -280,6 +282,7 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
         if problem := self._why_refused(release, hello["secret"]):
             await comm.write({"failure": problem})
             return
+        self._imports = self._imports or hello.get("imports", {})
         self._leases[client], answer = hello["lease"], None
         while client in self._leases and not self._is_ending:
             self._leases[client] = hello["lease"]
@@ -354,6 +357,7 @@ class SchedulerAgent(SchedulerPlugin):  # type: ignore[misc]
             "secret": self._secret,
             "host": self._scheduler.ip if self._listen_host in ("0.0.0.0", "::") else self._listen_host,
             "port": self._ports["scheduler"],
+            "imports": self._imports,
             "memory": memory - memory % _MEMORY_STEP_BYTES,
             "is_removed": worker is None or self._scheduler.workers.get(worker.address) is not worker,
             "has_joined": name in nodes,

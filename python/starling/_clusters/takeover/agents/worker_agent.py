@@ -15,6 +15,7 @@ from distributed.comm import get_address_host
 from distributed.core import Status
 from distributed.diagnostics.plugin import WorkerPlugin
 
+from starling._clusters.deploy.shared_imports import SharedImports
 from starling._clusters.takeover.agents.comms import (
     CONNECTION_ERRORS,
     Changes,
@@ -160,6 +161,7 @@ class WorkerAgent(WorkerPlugin):  # type: ignore[misc]
             "STARLING_PACKAGES": "\n".join([packages, *_added_paths()]),
             "STARLING_LOCAL_DIRECTORY": folder,
         }
+        variables |= SharedImports(**self._status["imports"]).node_variables(os.environ, self._worker.state.nthreads)
         command = [program, f"--join={join}", f"--spill-directory={folder}", *self._options()]
         has_joined = False
 
