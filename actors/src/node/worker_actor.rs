@@ -106,7 +106,7 @@ pub(crate) struct WorkerActor {
 
 impl WorkerActor {
     pub(crate) fn new(
-        machine: Worker,
+        mut machine: Worker,
         inbox: Inbox<WorkerInput>,
         registry: Locator,
         executor: Executor,
@@ -114,6 +114,7 @@ impl WorkerActor {
         mesh: Mesh,
         runtime: Handle,
     ) -> WorkerActor {
+        machine.let_kinds_finish(starling_runtime::profile::foreign_kinds());
         WorkerActor {
             machine,
             inbox,
@@ -328,7 +329,10 @@ impl WorkerActor {
                 self.event(Event::TakenBack { task, attempt, execution });
             }
             Effect::Cancel { task, attempt } => {
-                let execution = self.executor.cancel(task, attempt);
+                let execution = match self.machine.finishes_call(task) {
+                    true => self.executor.let_call_finish(task, attempt),
+                    false => self.executor.cancel(task, attempt),
+                };
                 self.event(Event::TakenBack { task, attempt, execution });
             }
             Effect::Abandon { task, attempt } => {

@@ -168,7 +168,8 @@ impl SchedulerLink {
 
     /// Sends a message, unless the scheduler's protocol lacks it.
     async fn send(&self, message: impl Into<ClientMessage>) -> Result<(), String> {
-        let frame = frame_in(&Encoding::for_protocol(self.protocol), self.term, message.into());
+        let Some(message) = message.into().for_protocol(self.protocol) else { return Ok(()) };
+        let frame = frame_in(&Encoding::for_protocol(self.protocol), self.term, message);
         let Some(frame) = frame.map_err(|error| error.to_string())? else { return Ok(()) };
         self.tx.send(frame).await.map_err(|error| error.to_string())
     }

@@ -11,7 +11,10 @@ pub fn forbidden_to_viewers(message: &ClientMessage) -> Option<&'static str> {
         ClientMessage::Shares { .. } | ClientMessage::Demand { .. } | ClientMessage::Exchanges { .. } => None,
         ClientMessage::Versions { .. } => Some("result"),
         ClientMessage::Shrink { .. } => Some("retire"),
-        ClientMessage::CancelAnyJob { .. } => Some("cancel"),
+        ClientMessage::CancelAnyJob { .. }
+        | ClientMessage::LetCallsFinish { .. }
+        | ClientMessage::StopCalls { .. }
+        | ClientMessage::FinishingWorkers { .. } => Some("cancel"),
         ClientMessage::SetWeight { .. } | ClientMessage::OfferResend { .. } | ClientMessage::FireAndForget { .. } => {
             Some("submit")
         }

@@ -96,10 +96,12 @@ pub(crate) enum Kind {
     Warning = 48,
     /// Sets the priority of the tasks that a thread's next task submits.
     Priority = 49,
+    /// Marks tasks whose release lets running calls finish.
+    LetCallsFinish = 50,
 }
 
 impl Kind {
-    const ALL: [Kind; 36] = [
+    const ALL: [Kind; 37] = [
         Kind::Hello,
         Kind::Submit,
         Kind::Scatter,
@@ -136,6 +138,7 @@ impl Kind {
         Kind::Unpin,
         Kind::Warning,
         Kind::Priority,
+        Kind::LetCallsFinish,
     ];
 
     fn from_byte(byte: u8) -> Option<Kind> {

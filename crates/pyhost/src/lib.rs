@@ -12,6 +12,7 @@ pub mod cluster_shutdown;
 pub mod companion;
 mod error;
 mod events;
+mod finishing;
 mod fork_server;
 mod frame;
 mod inputs;

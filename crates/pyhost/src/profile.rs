@@ -67,6 +67,12 @@ impl ProfileSocket {
         Ok((ProfileSocket { writer, reader: FrameReader::new(host_end), request_id: 0 }, child_end.into()))
     }
 
+    /// The answer to a JSON query. `None` on timeout, or if the process has exited.
+    pub(crate) fn ask(&mut self, query: &str) -> Option<Bytes> {
+        self.request(Kind::Ask, query.as_bytes()).ok()?;
+        self.read_body(Instant::now() + RESPONSE_TIMEOUT)
+    }
+
     fn request_profile(&mut self, duration: Duration) -> io::Result<()> {
         let ms = u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
         self.request(Kind::Profile, &ms.to_le_bytes())

@@ -53,6 +53,8 @@ pub(crate) enum Request {
     KillAndRestart,
     /// Publishes the worker's counts for this job now. A node before protocol 13 has none, and answers `Failed`.
     PublishNativeCalls { job: JobId },
+    /// Asks for the job's calls that the worker is finishing. The value is their JSON list. Since protocol 14.
+    FinishingCalls { job: JobId },
 }
 
 impl Request {
@@ -113,6 +115,10 @@ fn execute(node: &CurrentNode, request: Request) -> Result<Answer, HostError> {
         Request::Inspect { query } => {
             let answers = crate::profile::inspect(host?, worker.node, &query).to_string();
             return Ok(Answer::Returned { value: PyValue::of(answers.into()), is_dropped: false });
+        }
+        Request::FinishingCalls { job } => {
+            let calls = serde_json::json!(crate::finishing::list(host?, &worker, job)).to_string();
+            return Ok(Answer::Returned { value: PyValue::of(calls.into()), is_dropped: false });
         }
         Request::RetireProcesses => host?.retire_all(&worker),
         Request::PluginsChanged => worker.plugins.invalidate(),

@@ -20,7 +20,8 @@ use starling_client::{Cluster, CurrentNode};
 use starling_core::allocation::Allocation;
 use starling_core::ids::{Attempt, TaskId};
 use starling_runtime::executor::{
-    TaskPipeline, begin_step, block_on, current_task, forward_next_task, preparing, recall_forwarded_tasks,
+    Cancellation, TaskPipeline, begin_step, block_on, current_task, forward_next_task, preparing,
+    recall_forwarded_tasks,
 };
 use starling_runtime::os;
 use tokio::runtime::Handle;
@@ -29,6 +30,7 @@ use tokio::sync::mpsc;
 use crate::allocation::{allocated_ids, environment};
 use crate::cancellation::GracePeriod;
 use crate::error::HostError;
+use crate::finishing::FinishingCall;
 use crate::fork_server::{ForkServer, SlotProcess};
 use crate::frame::{FOR_STORE, Frame, KEEPS_PROCESS, Kind, NOT_FOR_TASKS, PROTOCOL, take_u32};
 use crate::interpreter::{Interpreter, START_TIMEOUT, parse_handshake_version};
@@ -51,7 +53,7 @@ use crate::value::PyValue;
 use crate::worker::PythonWorker;
 
 /// The interval between checks for cancellation.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The minimum interval between polls for a task's result in the prefetch buffer.
 const PREFETCH_POLL_MIN: Duration = Duration::from_micros(50);
 /// The poll interval is the task's elapsed time divided by this.
@@ -76,6 +78,8 @@ pub(crate) struct Slot {
     task: u64,
     state: TaskState,
     grace: GracePeriod,
+    /// `Some` once the current task is known to be unneeded.
+    finishing: Option<Arc<FinishingCall>>,
     /// `Some` if the current task may be speculated.
     siblings: Option<SiblingGroup>,
     /// True if the current task is the second copy of one. It must not be suspended: it may wait for the original.
@@ -175,6 +179,7 @@ impl Slot {
             task: 0,
             state: TaskState::None,
             grace: GracePeriod::None,
+            finishing: None,
             siblings: None,
             is_copy: false,
             files,
@@ -203,6 +208,7 @@ impl Slot {
         hello["protocol"] = json!(PROTOCOL);
         hello["counts_steps"] = json!(true);
         hello["overlaps_tasks"] = json!(true);
+        hello["finishes_calls"] = json!(true);
         hello["process_number"] = json!(self.process.worker.native_calls.add_process(&self.process.task_jobs));
         hello["node"] = json!(node.node().hex());
         hello["task_devices"] = json!(allocated_ids(&self.process.allocation, self.process.worker.devices()));
@@ -434,6 +440,7 @@ impl Slot {
 
     fn end_task(&mut self) {
         self.files_in_flight.clear();
+        self.finishing = None;
         self.queue.iter().for_each(|queue| queue.free_finished());
         self.set_state(TaskState::None);
         if let Incoming::Routed { router, .. } = &self.incoming {
@@ -483,6 +490,9 @@ impl Slot {
             let waited = started_at.elapsed();
             if waited >= POLL_INTERVAL && deadline.is_some_and(|deadline| started_at + waited >= deadline) {
                 return Ok(None);
+            }
+            if self.finishing.is_none() {
+                self.finishing = FinishingCall::begin_if_unneeded(&self.process, self.task);
             }
             std::thread::sleep((waited / PREFETCH_DELAY_DIVISOR).clamp(PREFETCH_POLL_MIN, POLL_INTERVAL));
         }
@@ -599,6 +609,7 @@ impl Slot {
             if self.grace.is_over(&self.process) && (!self.process.is_thread() || self.process.is_retired()) {
                 return Err(HostError::Cancelled);
             }
+            self.notice_if_unneeded();
             let received = match &mut self.incoming {
                 Incoming::Direct(reader) => reader.next()?,
                 Incoming::Routed { frames, .. } => {
@@ -628,10 +639,28 @@ impl Slot {
 
     /// As [`Slot::next`], but lets another task use the executor's slot meanwhile. Unwinds if the task is cancelled.
     fn next_frame_suspended(&mut self) -> Result<Frame, HostError> {
-        let Incoming::Routed { frames, .. } = &mut self.incoming else { return self.next() };
-        match block_on(frames.recv()) {
-            Some(frame) => Ok(frame),
-            None => Err(self.exit_error()?),
+        loop {
+            self.notice_if_unneeded();
+            let Incoming::Routed { frames, .. } = &mut self.incoming else { return self.next() };
+            let (cancellation, is_needed) = (Cancellation::current(), self.finishing.is_none());
+            let frame_unless_unneeded = block_on(async {
+                tokio::select! {
+                    frame = frames.recv() => Some(frame),
+                    () = cancellation.unneeded(), if is_needed => None,
+                }
+            });
+            match frame_unless_unneeded {
+                Some(Some(frame)) => return Ok(frame),
+                Some(None) => return Err(self.exit_error()?),
+                None => {}
+            }
+        }
+    }
+
+    /// Tells the process once if the current task has become unneeded.
+    fn notice_if_unneeded(&mut self) {
+        if self.finishing.is_none() && self.state != TaskState::None {
+            self.finishing = FinishingCall::begin_if_unneeded(&self.process, self.task);
         }
     }
 

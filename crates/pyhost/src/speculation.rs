@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use starling_client::CurrentNode;
-use starling_runtime::executor::{current_task, recall_forwarded_tasks};
+use starling_runtime::executor::{Cancellation, current_task, recall_forwarded_tasks};
 use starling_runtime::processes::tree_cpu_time;
 use starling_runtime::siblings::{STALL_MIN, SiblingTimes};
 
@@ -191,6 +191,9 @@ impl Race<'_> {
         recall_forwarded_tasks();
         // If one has begun, the original has just finished. Results that cannot be pickled would die with its process.
         if original.has_prefetched_tasks() || !original.process().results.is_empty() {
+            return None;
+        }
+        if Cancellation::current().is_unneeded() {
             return None;
         }
         let task = current_task()?.task;

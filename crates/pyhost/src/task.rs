@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use starling_client::CurrentNode;
 use starling_core::failure::FailureCause;
-use starling_runtime::executor::current_task;
+use starling_runtime::executor::{Cancellation, current_task};
 use starling_runtime::parts::Parts;
 use starling_runtime::task::{Call, Entries, Future, Linked, TaskArgs, TaskDef, inventory};
 use starling_runtime::value::{Encoded, Value};
@@ -110,6 +110,7 @@ fn run(args: &mut TaskArgs) -> TaskResult {
     };
     match RescheduleRequest::of(&result) {
         None => result,
+        Some(_) if Cancellation::current().is_unneeded() => Err(FailureCause::Cancelled),
         Some(_) if args.len() == DELEGATE_ARGS => Ok(refusal()),
         Some(request) => request.run(&call, &inputs, || run_here(ProcessRequirement::Any)),
     }
@@ -236,6 +237,10 @@ fn run_in_slot(
                 return Err(error);
             }
         };
+        if set_up.is_ok() && Cancellation::current().is_unneeded() {
+            host.return_slot(slot);
+            return Err(HostError::Cancelled);
+        }
         let sharing_host = Some(host).filter(|_| requirement != ProcessRequirement::Isolated);
         let started = set_up.and_then(|()| slot.start(call, inputs, sharing_host));
         drop(admission);

@@ -13,6 +13,7 @@ use tokio::sync::Semaphore;
 
 use crate::address;
 use crate::events::WorkerLog;
+use crate::finishing::FinishingCalls;
 use crate::interpreter::{python_of, version_of};
 use crate::memory::WorkerMemory;
 use crate::native_calls::NativeCalls;
@@ -38,6 +39,7 @@ pub(crate) struct PythonWorker {
     pub(crate) native_calls: NativeCalls,
     pub(crate) store_traffic: StoreTraffic,
     pub(crate) overlap: Overlap,
+    pub(crate) finishing: FinishingCalls,
     pub(crate) siblings: SiblingGroups,
     /// `None` without a memory limit, or without processes.
     pub(crate) memory: Option<Arc<WorkerMemory>>,
@@ -59,6 +61,7 @@ impl PythonWorker {
             native_calls: NativeCalls::default(),
             store_traffic: StoreTraffic::default(),
             overlap: Overlap::default(),
+            finishing: FinishingCalls::default(),
             siblings: SiblingGroups::default(),
             memory,
             shared_cores: OnceLock::new(),

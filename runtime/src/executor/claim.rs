@@ -3,7 +3,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::task::Poll;
 
 use futures::task::AtomicWaker;
@@ -16,6 +16,10 @@ use super::command::CommandGroup;
 #[derive(Default)]
 pub(super) struct ExecutionClaim {
     state: AtomicU8,
+    /// True if nobody needs the output, but the task may finish its current call.
+    is_unneeded: AtomicBool,
+    /// The waker of the thread, while it waits for that.
+    unneeded_waker: AtomicWaker,
     /// The waker of the thread, while it waits for a future.
     thread_waker: AtomicWaker,
     /// The subprocesses that the task has started, which are killed with it.
@@ -24,6 +28,13 @@ pub(super) struct ExecutionClaim {
 
 // Unwind safety is part of the public API, and the locks of `parking_lot` lack it.
 impl std::panic::RefUnwindSafe for ExecutionClaim {}
+
+/// When a task that nobody needs must stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stop {
+    AtOnce,
+    AfterCall,
+}
 
 /// What happens to a computed output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +81,19 @@ impl ExecutionClaim {
         is_first
     }
 
+    /// Cancels the execution, or only tells it that it is unneeded.
+    pub(super) fn stop(&self, how: Stop) {
+        match how {
+            Stop::AtOnce => {
+                self.cancel();
+            }
+            Stop::AfterCall => {
+                self.is_unneeded.store(true, Ordering::Release);
+                self.unneeded_waker.wake();
+            }
+        }
+    }
+
     /// Signals the thread to stop without reporting a result. Returns false if the execution has already finished.
     pub(super) fn abandon(&self) -> bool {
         let is_first = self.transition(ExecutionClaim::RUNNING, ExecutionClaim::ABANDONED)
@@ -93,7 +117,9 @@ impl ExecutionClaim {
         match Arc::get_mut(self) {
             Some(claim) => {
                 *claim.state.get_mut() = ExecutionClaim::RUNNING;
+                *claim.is_unneeded.get_mut() = false;
                 claim.thread_waker.take();
+                claim.unneeded_waker.take();
             }
             None => *self = Arc::default(),
         }
@@ -157,6 +183,31 @@ impl Cancellation {
             if claim.is_stopped() { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
+    }
+
+    /// True if the task should begin no further call. See [`Executor::let_call_finish`](super::Executor).
+    #[doc(hidden)]
+    pub fn is_unneeded(&self) -> bool {
+        self.0.as_ref().is_some_and(|claim| claim.is_unneeded.load(Ordering::Acquire))
+    }
+
+    /// Waits until the task [is unneeded](Self::is_unneeded). Only for the task's own thread.
+    #[doc(hidden)]
+    pub async fn unneeded(&self) {
+        let Some(claim) = &self.0 else { return std::future::pending().await };
+        poll_fn(|context| {
+            claim.unneeded_waker.register(context.waker());
+            if self.is_unneeded() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    /// Cancels an unneeded task, whose call need not finish.
+    #[doc(hidden)]
+    pub fn cancel_unneeded(&self) {
+        if let Some(claim) = self.0.as_ref().filter(|_| self.is_unneeded()) {
+            claim.cancel();
+        }
     }
 }
 

@@ -39,8 +39,8 @@ use starling_core::ids::{Attempt, TaskId};
 use starling_core::protocol::OutputFingerprint;
 use starling_core::worker::{Event, Execution, HANDED_OUT_PER_THREAD_MAX};
 
-use self::claim::ExecutionClaim;
 pub use self::claim::{Cancellation, is_cancelled, stop_if_cancelled};
+use self::claim::{ExecutionClaim, Stop};
 pub use self::command::{TaskChild, run_command};
 use self::pipelining::ForwardedTasks;
 pub use self::pipelining::{TaskPipeline, forward_next_task, recall_forwarded_tasks};
@@ -224,6 +224,17 @@ impl Executor {
     /// until it returns, its output is dropped, and `done` reports the cancellation. If it has just finished, `done`
     /// reports its result.
     pub fn cancel(&self, task: TaskId, attempt: Attempt) -> Option<Execution> {
+        self.stop(task, attempt, Stop::AtOnce)
+    }
+
+    /// As [`Executor::cancel`], but a running task only learns that it is unneeded. It decides when to stop, and `done`
+    /// reports its result as usual.
+    #[doc(hidden)]
+    pub fn let_call_finish(&self, task: TaskId, attempt: Attempt) -> Option<Execution> {
+        self.stop(task, attempt, Stop::AfterCall)
+    }
+
+    fn stop(&self, task: TaskId, attempt: Attempt, how: Stop) -> Option<Execution> {
         let mut state = self.shared.state.lock();
         if let Some(execution) = self.shared.take_from_queue(&mut state, task, attempt) {
             return Some(execution);
@@ -235,9 +246,9 @@ impl Executor {
             ThreadState::Vacant | ThreadState::Idle | ThreadState::Abandoned => None,
         });
         if let Some(running) = running {
-            running.claim.cancel();
+            running.claim.stop(how);
         } else {
-            state.cancel_forwarded(task, attempt);
+            state.cancel_forwarded(task, attempt, how);
         }
         None
     }
@@ -255,7 +266,7 @@ impl Executor {
             }
             ThreadState::Vacant | ThreadState::Idle | ThreadState::Abandoned => false,
         }) else {
-            state.cancel_forwarded(task, attempt);
+            state.cancel_forwarded(task, attempt, Stop::AtOnce);
             return false;
         };
         match std::mem::replace(&mut state.thread_states[thread_index], ThreadState::Abandoned) {
@@ -385,11 +396,11 @@ impl ExecutorShared {
             if state.is_closed {
                 break;
             }
-            if let Some((execution, is_cancelled)) = self.take_next(&mut state, thread_index) {
+            if let Some((execution, stop)) = self.take_next(&mut state, thread_index) {
                 self.queued.store(state.queue.len(), Ordering::Release);
                 claim.renew();
-                if is_cancelled {
-                    claim.cancel();
+                if let Some(how) = stop {
+                    claim.stop(how);
                 }
                 let (task, attempt) = (execution.task, execution.attempt);
                 let running = RunningTask { task, attempt, claim: Arc::clone(claim), preparation: Preparation::None };
@@ -418,8 +429,8 @@ impl ExecutorShared {
         None
     }
 
-    /// The next task for this thread, and whether it was cancelled before the thread reached it.
-    fn take_next(&self, state: &mut ExecutorState, thread_index: usize) -> Option<(Execution, bool)> {
+    /// The next task for this thread, and how it was cancelled before the thread reached it.
+    fn take_next(&self, state: &mut ExecutorState, thread_index: usize) -> Option<(Execution, Option<Stop>)> {
         let has_slot = state.busy < self.nthreads;
         if !has_slot {
             // Tasks that the helper process has started must be completed. The rest wait for a slot.
@@ -432,7 +443,7 @@ impl ExecutorShared {
         if state.queue.is_empty() {
             state.recall_all();
         }
-        Some((state.queue.pop_front()?, false))
+        Some((state.queue.pop_front()?, None))
     }
 
     /// Polls the queue briefly, without the lock.

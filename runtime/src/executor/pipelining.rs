@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use starling_core::ids::{Attempt, TaskId};
 use starling_core::worker::Execution;
 
+use super::claim::Stop;
 use super::run::load_args;
 use super::{ExecutorShared, ExecutorState, ThreadState, current_executor};
 use crate::task::{TaskArgs, TaskDef, Tasks};
@@ -34,8 +35,8 @@ pub(super) struct ForwardedTasks {
 
 struct ForwardedTask {
     execution: Execution,
-    /// True if the task was cancelled or timed out after it had started.
-    is_cancelled: bool,
+    /// `Some` if the task was cancelled or timed out after it had started.
+    stop: Option<Stop>,
 }
 
 /// Forwards the next queued task to `helper`, if it calls the function `def` and no other thread is free to run it.
@@ -79,10 +80,7 @@ impl ExecutorShared {
             state.forwarded(thread_index).helper = Some(Arc::clone(helper));
         }
         let execution = state.queue.pop_front()?;
-        state
-            .forwarded(thread_index)
-            .tasks
-            .push_back(ForwardedTask { execution: execution.clone(), is_cancelled: false });
+        state.forwarded(thread_index).tasks.push_back(ForwardedTask { execution: execution.clone(), stop: None });
         self.queued.store(state.queue.len(), Ordering::Release);
         Some(execution)
     }
@@ -103,10 +101,10 @@ impl ExecutorState {
         &mut self.forwarded[thread_index]
     }
 
-    /// The next task that this thread has forwarded, and whether it has been cancelled since.
-    pub(super) fn next_forwarded(&mut self, thread_index: usize) -> Option<(Execution, bool)> {
+    /// The next task that this thread has forwarded, and how it has been cancelled since.
+    pub(super) fn next_forwarded(&mut self, thread_index: usize) -> Option<(Execution, Option<Stop>)> {
         let next = self.forwarded.get_mut(thread_index)?.tasks.pop_front()?;
-        Some((next.execution, next.is_cancelled))
+        Some((next.execution, next.stop))
     }
 
     /// Moves a thread's forwarded tasks that have not started to the front of the queue.
@@ -133,9 +131,9 @@ impl ExecutorState {
     }
 
     /// Marks a forwarded task as cancelled. The process has started it, but its thread has not reached it yet.
-    pub(super) fn cancel_forwarded(&mut self, task: TaskId, attempt: Attempt) {
+    pub(super) fn cancel_forwarded(&mut self, task: TaskId, attempt: Attempt, how: Stop) {
         if let Some((thread_index, index)) = self.find_forwarded(task, attempt) {
-            self.forwarded[thread_index].tasks[index].is_cancelled = true;
+            self.forwarded[thread_index].tasks[index].stop = Some(how);
         }
     }
 

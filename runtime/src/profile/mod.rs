@@ -60,12 +60,18 @@ pub struct ForeignTasks {
 
 inventory::collect!(ForeignTasks);
 
+/// The kinds of all [`ForeignTasks`].
+#[doc(hidden)]
+pub fn foreign_kinds() -> Vec<KindId> {
+    inventory::iter::<ForeignTasks>().map(|tasks| tasks.task.kind()).collect()
+}
+
 /// Samples a node's tasks for `duration`, capped at [`DURATION_MAX`], and blocks until done. `threads` are the threads
 /// of its executor.
 pub fn sample(node: NodeId, threads: Option<&TaskThreads>, duration: Duration) -> Profile {
     let duration = duration.min(DURATION_MAX);
     let foreign: Vec<&'static ForeignTasks> = inventory::iter::<ForeignTasks>().collect();
-    let kinds: Vec<KindId> = foreign.iter().map(|tasks| tasks.task.kind()).collect();
+    let kinds = foreign_kinds();
     thread::scope(|scope| {
         let handles: Vec<_> = foreign.iter().map(|tasks| scope.spawn(move || (tasks.sample)(node, duration))).collect();
         let mut stacks = threads.map_or_else(Vec::new, |threads| sample_threads(threads, &kinds, duration));

@@ -27,6 +27,7 @@ use starling_link::{DataReport, Hello, LeaderRoute, NodeStatus, question};
 mod actor_metrics;
 mod detached;
 mod fair_share;
+mod finishing;
 mod introspection;
 mod nested;
 mod profiling;

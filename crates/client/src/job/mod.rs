@@ -19,6 +19,7 @@ mod detach;
 mod disconnect;
 mod fair_share;
 mod fetch;
+mod finishing;
 mod fire_and_forget;
 mod gather;
 mod handle;
@@ -157,6 +158,8 @@ struct JobState {
     urgent: Option<ClientMessage>,
     /// The weight that the program has set.
     weight: Option<Weight>,
+    /// True once the scheduler was asked to let calls finish.
+    lets_calls_finish: bool,
     tasks: FixedMap<u32, TaskEntry>,
     /// The listeners for tasks that have not ended.
     listeners: FixedMap<u32, RegisteredListener>,
@@ -449,6 +452,7 @@ impl JobClient {
                 ClientReply::Shares { token, .. }
                 | ClientReply::Demand { token, .. }
                 | ClientReply::Exchanges { token, .. }
+                | ClientReply::FinishingWorkers { token, .. }
                 | ClientReply::Explained { token, .. } => {
                     state.answer(token, reply);
                     continue;

@@ -195,6 +195,7 @@ impl QueueSender<'_> {
 
     /// `None` after an error, or if the scheduler's protocol lacks the message.
     fn encode(&mut self, message: ClientMessage) -> Option<Bytes> {
+        let message = message.for_protocol(self.protocol)?;
         let frame = frame_in(&Encoding::for_protocol(self.protocol), self.term, message);
         frame.map_err(|error| self.fail(error.into())).ok()?
     }

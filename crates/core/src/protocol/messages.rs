@@ -42,6 +42,14 @@ pub enum ClientMessage {
     Exchanges { token: u64 },
     /// A report about the outputs with fingerprints in the client's job. It has no reply. Not in protocol 10.
     Versions { job: JobId, report: VersionReport },
+    /// From now on, a running task of this job finishes its call if a failure makes it unneeded, or the release of one
+    /// of `tasks` does. It has no reply, and is sent again after [`FromClient::Resume`]. Since protocol 14.
+    LetCallsFinish { job: JobId, tasks: Vec<TaskId> },
+    /// Cancels the job's tasks that are finishing their calls. It has no reply. Since protocol 14.
+    StopCalls { job: JobId },
+    /// Asks which workers were told to finish a call of the job since the last such request. Answered by
+    /// [`ClientReply::FinishingWorkers`]. Since protocol 14.
+    FinishingWorkers { token: u64, job: JobId },
 }
 
 /// A message from the scheduler to a client.
@@ -62,6 +70,8 @@ pub enum ClientReply {
     Exchanges { token: u64, exchanges: Vec<ExchangeStats> },
     /// News about an output with a fingerprint. Not in protocol 10.
     Version(VersionUpdate),
+    /// The answer to [`ClientMessage::FinishingWorkers`].
+    FinishingWorkers { token: u64, nodes: Vec<NodeId> },
 }
 
 /// A message from a worker to the scheduler.
@@ -100,6 +110,25 @@ pub enum WorkerOrder {
     /// The worker handles no later order until it has dropped these attempts, with their outputs and parts. Not in
     /// protocol 10.
     Discard { outputs: Vec<(TaskId, StaleAttempts)> },
+    /// The [`ToWorker::Cancel`] that follows lets this attempt finish its current call. Since protocol 14.
+    LetCallFinish { task: TaskId, attempt: Attempt },
+    /// Cancels the job's tasks that are finishing their calls. Since protocol 14.
+    StopCalls { job: JobId },
+}
+
+impl ClientMessage {
+    /// This message, or what a scheduler before protocol 14 gets in its place.
+    #[must_use]
+    pub fn for_protocol(self, protocol: u32) -> Option<ClientMessage> {
+        match self {
+            message if protocol >= super::V14 => Some(message),
+            ClientMessage::LetCallsFinish { .. } | ClientMessage::StopCalls { .. } => None,
+            ClientMessage::FinishingWorkers { token, .. } => {
+                Some(FromClient::WhoHas { token, tasks: Vec::new() }.into())
+            }
+            message => Some(message),
+        }
+    }
 }
 
 impl From<FromClient> for ClientMessage {

@@ -54,6 +54,8 @@ pub const V11: u32 = 11;
 pub const V12: u32 = 12;
 /// The protocol of release 0.3. Links do not drop its messages for an older peer, so a sender checks the peer first.
 pub const V13: u32 = 13;
+/// The first protocol in which unneeded tasks finish their calls. A sender checks the peer first, as for [`V13`].
+pub const V14: u32 = 14;
 
 /// A type of the current protocol that extends a released one.
 pub trait Envelope: Sized {

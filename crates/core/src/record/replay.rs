@@ -528,6 +528,11 @@ fn describe_from_client(message: &ClientMessage) -> String {
         ClientMessage::Exchanges { .. } => "asked for the totals of exchanges".to_owned(),
         ClientMessage::Demand { .. } => "asked for the demand for workers".to_owned(),
         ClientMessage::Versions { .. } => "reported the versions of outputs that it knows or has received".to_owned(),
+        ClientMessage::LetCallsFinish { tasks, .. } => {
+            format!("lets calls finish after a failure, or the release of {}", pluralize(tasks.len(), "task"))
+        }
+        ClientMessage::StopCalls { job } => format!("stopped the unneeded calls of job {}", job.0),
+        ClientMessage::FinishingWorkers { .. } => "asked which workers are finishing calls".to_owned(),
         ClientMessage::OfferResend { .. } => "offers to send its values again".to_owned(),
         ClientMessage::FireAndForget { tasks } => {
             format!("marked {} as fire-and-forget", pluralize(tasks.len(), "task"))

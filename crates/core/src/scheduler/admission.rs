@@ -52,7 +52,9 @@ fn new_tasks_in(message: &ClientMessage) -> usize {
 
 fn tasks_in(message: &ClientMessage) -> usize {
     match message {
-        Base(FromClient::Release { tasks }) | ClientMessage::FireAndForget { tasks } => tasks.len(),
+        Base(FromClient::Release { tasks })
+        | ClientMessage::FireAndForget { tasks }
+        | ClientMessage::LetCallsFinish { tasks, .. } => tasks.len(),
         _ => new_tasks_in(message),
     }
 }
@@ -266,6 +268,17 @@ impl Scheduler {
         tasks
     }
 
+    /// Repeats a request to let calls finish after the submission of those of its tasks that are in the backlog.
+    pub(super) fn defer_let_calls_finish(&mut self, client: ClientId, job: JobId, mut tasks: Vec<TaskId>) {
+        tasks.retain(|task| is_not_yet_submitted(&self.cluster.jobs, *task));
+        if let Some(backlog) = self.admission.backlogs.get_mut(&client)
+            && !tasks.is_empty()
+            && backlog.has_capacity_for(tasks.len())
+        {
+            backlog.push(ClientMessage::LetCallsFinish { job, tasks });
+        }
+    }
+
     /// Admits the entire backlog of a disconnected client if it contains fire-and-forget tasks. Its other tasks are
     /// released in the same event.
     pub(super) fn admit_fire_and_forget_backlog(&mut self, client: ClientId, effects: &mut Outputs) {
@@ -326,6 +339,7 @@ impl Scheduler {
                 tasks.into_iter().for_each(|task| self.cluster.on_release(client, task))
             }
             ClientMessage::FireAndForget { tasks } => self.on_fire_and_forget(client, tasks, effects),
+            ClientMessage::LetCallsFinish { job, tasks } => self.cluster.on_let_calls_finish(client, job, &tasks),
             _ => {}
         }
     }

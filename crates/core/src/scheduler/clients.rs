@@ -43,6 +43,7 @@ impl Scheduler {
         self.resending.clients.remove(&client);
         self.recovery.forget_client(client);
         for job in self.clients.remove(&client).unwrap_or_default() {
+            self.cluster.stop_known_calls(job, effects);
             self.detach_client(job, effects);
         }
         self.drop_labels_of(client);
@@ -94,6 +95,18 @@ impl Scheduler {
             ClientMessage::Demand { token, target_us } => {
                 let demand = Box::new(self.cluster.demand(target_us));
                 effects.send_to_client(client, ClientReply::Demand { token, demand });
+            }
+            ClientMessage::LetCallsFinish { job, tasks } => {
+                self.cluster.on_let_calls_finish(client, job, &tasks);
+                self.defer_let_calls_finish(client, job, tasks);
+            }
+            ClientMessage::StopCalls { job } => {
+                if self.cluster.is_owned_by(client, job) {
+                    self.cluster.stop_calls(job, effects);
+                }
+            }
+            ClientMessage::FinishingWorkers { token, job } => {
+                self.cluster.on_finishing_workers(client, token, job, effects);
             }
             ClientMessage::OfferResend { .. } => drop(self.resending.clients.insert(client)),
             ClientMessage::FireAndForget { tasks } => {
@@ -233,6 +246,7 @@ impl Scheduler {
 
     /// Cancels the unfinished tasks of a job, and returns their number.
     fn cancel_job(&mut self, job_id: JobId, effects: &mut Outputs) -> u64 {
+        self.cluster.stop_known_calls(job_id, effects);
         let Some(job) = self.cluster.jobs.job(job_id) else { return 0 };
         let pending: Vec<u32> =
             job.iter().filter(|(_, record)| record.state.is_pending()).map(|(index, _)| index).collect();

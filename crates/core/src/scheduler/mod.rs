@@ -41,7 +41,8 @@
 //! - Messages: `clients`, `workers`, `admission` (backpressure), `retry` (manual retries), `resend` (lost scattered
 //!   values).
 //! - Scheduling: `transitions`, `placement`, `send_ahead`, `stealing`, `fair_share`, `usage`.
-//! - Task failures: `failures` (retry placement and quarantine), `retry_fallback`, `step_retries` (fused tasks).
+//! - Task failures: `failures` (retry placement and quarantine), `retry_fallback`, `step_retries` (fused tasks),
+//!   `finishing` (the running neighbours of a failed task).
 //! - Data: `transfers` (replicate, rebalance, retire), `replication`, `listing` (the registry), `persisted_outputs`,
 //!   `fire_and_forget`.
 //! - Outputs that differ when they are recomputed: `fingerprints`, `repetition`.
@@ -60,6 +61,7 @@ mod explain;
 mod failures;
 mod fair_share;
 mod fingerprints;
+mod finishing;
 mod fire_and_forget;
 mod input_sets;
 mod invariants;

@@ -18,6 +18,7 @@ use crate::task_state::TaskState;
 use crate::wire::Priority;
 
 use super::classes::ClassId;
+use super::finishing::FinishingCalls;
 use super::pool::PoolSlot;
 use super::progress::KindCounts;
 use super::usage::JobUsage;
@@ -164,6 +165,8 @@ pub(super) struct SchedulerTask {
     pub(super) has_ahead_dependents: bool,
     /// True if an earlier output was [pinned](super::pins). Workers may still have stale copies.
     pub(super) has_lost_pin: bool,
+    /// True if this task and its inputs [finish their calls](super::finishing) when it becomes unneeded.
+    pub(super) lets_calls_finish: bool,
     /// The number of names under which the output is kept without a client.
     pub(super) persist_count: u8,
     /// The replication factor.
@@ -203,6 +206,7 @@ impl SchedulerTask {
             announced: false,
             has_ahead_dependents: false,
             has_lost_pin: false,
+            lets_calls_finish: false,
             persist_count: 0,
             replicas: if is_set { 0 } else { options.replicas },
         }
@@ -306,6 +310,8 @@ pub(super) struct Job {
     pub(super) fire_and_forget_tasks: u32,
     /// The number of their failures that were logged.
     pub(super) logged_failures: u8,
+    /// `None` unless its client has asked to let calls finish.
+    pub(super) finishing: Option<FinishingCalls>,
     pages: Vec<Option<RecordPage>>,
 }
 
@@ -323,6 +329,7 @@ impl Job {
             labels: BTreeSet::new(),
             fire_and_forget_tasks: 0,
             logged_failures: 0,
+            finishing: None,
             pages: Vec::new(),
         }
     }

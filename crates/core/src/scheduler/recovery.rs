@@ -69,6 +69,7 @@ impl DeferredMessages {
             | Base(FromClient::Retry { tasks, .. })
             | Base(FromClient::WhoHas { tasks, .. })
             | Base(FromClient::Replicate { tasks, .. })
+            | ClientMessage::LetCallsFinish { tasks, .. }
             | ClientMessage::FireAndForget { tasks } => tasks.len(),
             _ => 0,
         };
@@ -227,7 +228,9 @@ impl Scheduler {
             Base(FromClient::Submit { job, .. })
             | Base(FromClient::Scattered { job, .. })
             | Base(FromClient::CancelJob { job })
-            | Base(FromClient::Keep { job, .. }) => Some(*job).filter(|job| is_restoring(*job)),
+            | Base(FromClient::Keep { job, .. })
+            | ClientMessage::LetCallsFinish { job, .. }
+            | ClientMessage::StopCalls { job } => Some(*job).filter(|job| is_restoring(*job)),
             Base(FromClient::WhoHas { tasks, .. })
             | Base(FromClient::Replicate { tasks, .. })
             | Base(FromClient::Retry { tasks, .. })

@@ -178,8 +178,12 @@ impl Scheduler {
                 .filter(|dependent| job.get(**dependent).is_some_and(SchedulerTask::needs_inputs));
             stack.extend(waiting.map(|dependent| TaskId::new(task.job, *dependent)));
             self.transition(task, StateData::Erred { failure: Arc::clone(&failure) }, effects);
+            let unneeded_before = self.cluster.pending.unneeded.len();
             for input in inputs {
                 self.cluster.drop_waiter(TaskId::new(task.job, input));
+            }
+            if !matches!(failure.cause, FailureCause::Cancelled) {
+                self.cluster.mark_unneeded_since(unneeded_before);
             }
             let Some(record) = self.cluster.jobs.get_mut(task) else { continue };
             record.announced = false;
@@ -260,8 +264,12 @@ impl Scheduler {
             }
             let is_pending = record.needs_inputs();
             let is_forgotten = record.dependents_live == 0;
+            let (is_marked, unneeded_before) = (record.lets_calls_finish, self.cluster.pending.unneeded.len());
             if is_forgotten || is_pending || record.state.is_memory() {
                 let inputs = if is_pending && !is_forgotten { record.inputs.clone() } else { Default::default() };
+                if is_marked {
+                    self.cluster.let_call_finish(task, effects);
+                }
                 if is_forgotten && !self.fingerprints.jobs.is_empty() {
                     self.forget_fingerprint(task, effects);
                 }
@@ -272,6 +280,9 @@ impl Scheduler {
             }
             if is_forgotten {
                 self.cluster.forget(task, is_pending);
+            }
+            if is_marked && is_pending {
+                self.cluster.mark_unneeded_since(unneeded_before);
             }
         }
     }

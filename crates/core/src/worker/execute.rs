@@ -53,6 +53,8 @@ pub(super) struct RunningTask {
     pub(super) result_policy: ResultPolicy,
     /// True if the task waits for tasks that it has submitted, and has no slot.
     pub(super) is_suspended: bool,
+    /// True if the task is cancelled, but [finishes its call](super::finishing).
+    pub(super) finishes_call: bool,
     /// The attempt with a pending steal request, until the executor reports whether the task has started.
     pub(super) steal_request: Option<Attempt>,
     /// The time limit, in milliseconds; 0 for no limit.
@@ -81,9 +83,9 @@ impl RunningTask {
         matches!(self.result_policy, ResultPolicy::Dropped { .. })
     }
 
-    /// True if the task uses some of the worker's resources.
-    pub(super) fn has_resource(&self) -> bool {
-        self.requirements.as_ref().is_some_and(|required| !required.resources.is_empty())
+    /// True if the task keeps its slot after a cancellation, until its thread returns.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.finishes_call || self.requirements.as_ref().is_some_and(|required| !required.resources.is_empty())
     }
 }
 
@@ -173,6 +175,7 @@ impl Worker {
             attempt: assigned.attempt,
             result_policy: ResultPolicy::Reported,
             is_suspended: false,
+            finishes_call: false,
             steal_request: None,
             timeout_ms: assigned.timeout_ms,
             deadline: (timeout_us > 0).then(|| Time(self.now.0.saturating_add(timeout_us))),

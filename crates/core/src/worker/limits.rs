@@ -183,7 +183,7 @@ impl Worker {
     pub(super) fn set_cancel_deadline(&mut self, task: TaskId) {
         let Some(running) = self.running.get_mut(&task) else { return };
         let latest = Time(self.now.0.saturating_add(CANCEL_GRACE_US));
-        if running.has_resource() || running.deadline.is_some_and(|deadline| deadline <= latest) {
+        if running.is_awaited() || running.deadline.is_some_and(|deadline| deadline <= latest) {
             return;
         }
         if let Some(deadline) = running.deadline.replace(latest) {
@@ -203,10 +203,10 @@ impl Worker {
         }
     }
 
-    /// Frees the id of a cancelled task that is wanted again, so that it can rerun. A task with a resource is not
-    /// abandoned: the next attempt waits until its thread is done.
+    /// Frees the id of a cancelled task that is wanted again, so that it can rerun. A task with a resource or an
+    /// unfinished call is not abandoned: the next attempt waits until its thread is done.
     pub(super) fn prepare_rerun(&mut self, task: TaskId, effects: &mut WorkerEffects) {
-        let Some(running) = self.running.get_mut(&task).filter(|running| running.has_resource()) else {
+        let Some(running) = self.running.get_mut(&task).filter(|running| running.is_awaited()) else {
             return self.abandon(task, effects);
         };
         if let ResultPolicy::Dropped { inputs } = std::mem::replace(&mut running.result_policy, ResultPolicy::Abandoned)

@@ -57,6 +57,7 @@ mod allocations;
 mod execute;
 mod failover;
 mod fetch;
+mod finishing;
 mod hand_back;
 mod input_sets;
 mod inputs;
@@ -389,6 +390,8 @@ pub struct Worker {
     constrained: Vec<ReadyEntry>,
     /// The tasks on the threads, including cancelled ones.
     running: FixedMap<TaskId, RunningTask>,
+    /// The functions whose tasks may finish their calls after a cancellation.
+    finishing_kinds: Vec<KindId>,
     /// The number of running tasks that are suspended and have no slot.
     suspended: usize,
     /// The deadlines of running tasks that have one and were not abandoned.
@@ -444,6 +447,7 @@ impl Worker {
             assignments: FixedMap::default(),
             memory: FixedMap::default(),
             pins: BTreeMap::new(),
+            finishing_kinds: Vec::new(),
             stale_outputs: StaleOutputs::default(),
             missing: FixedMap::default(),
             shuffle_reads: ShuffleReads::default(),
@@ -515,6 +519,10 @@ impl Worker {
                 self.input_sets.update(set, &members)
             }
             WorkerEvent::FromScheduler(WorkerOrder::ForgetSet { set }) => self.input_sets.remove(set),
+            WorkerEvent::FromScheduler(WorkerOrder::LetCallFinish { task, attempt }) => {
+                self.on_let_call_finish(task, attempt);
+            }
+            WorkerEvent::FromScheduler(WorkerOrder::StopCalls { job }) => self.on_stop_calls(job, effects),
             WorkerEvent::Pin(change) => {
                 self.on_pin_change(change, effects);
                 if self.allocations.has_devices() {

@@ -20,7 +20,7 @@ pub(super) async fn inspect(cluster: &Cluster, ids: Vec<String>, query: Value) -
 }
 
 /// A worker has no answers if it has left, runs no Python, or is of the previous release.
-async fn answers_of(cluster: &Cluster, node: Option<NodeId>, request: &Request) -> Value {
+pub(super) async fn answers_of(cluster: &Cluster, node: Option<NodeId>, request: &Request) -> Value {
     let Some(node) = node else { return json!([]) };
     let Ok(Some(Answer::Returned { value, .. })) = ask(cluster, node, request).await else { return json!([]) };
     value.pieces().first().and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_else(|| json!([]))

@@ -6,6 +6,7 @@
 mod actors;
 mod coordination;
 mod debugging;
+mod finishing;
 mod fire_and_forget;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
@@ -163,6 +164,7 @@ impl Session {
                 replies.upgrade().is_some_and(|replies| replies.try_send(Reply::Warning(text.to_owned())).is_ok())
             });
         }
+        cluster.let_calls_finish(&[]);
         Ok(Arc::new(Session {
             cluster: Mutex::new(cluster),
             location,
@@ -221,6 +223,7 @@ impl Session {
                     self.cancel(number);
                 }
             }
+            Kind::LetCallsFinish => self.let_calls_finish(&frame)?,
             Kind::Ask => self.ask(number, &frame.body),
             Kind::Query => self.query(number, frame.body),
             Kind::RunOn => self.run_on(frame)?,

@@ -69,6 +69,9 @@ pub(super) enum JsonRequest {
     Shared { request: SharedRequest },
     Stalls { tasks: Vec<u64> },
     IsIdle,
+    FinishingCalls,
+    StopCalls,
+    ReadyTasks { worker: String, limit: usize },
     HasInputSets,
     CountsSteps,
     SpeaksV13,
@@ -118,6 +121,14 @@ impl Session {
                 Ok(json!(crate::stalls::find(&cluster, tasks.collect()).await.map_err(to_message)?))
             }
             JsonRequest::IsIdle => Ok(crate::stalls::is_idle(&cluster).await.map_err(to_message)?.into()),
+            JsonRequest::FinishingCalls => self.finishing_calls().await,
+            JsonRequest::ReadyTasks { worker, limit } => {
+                Ok(self.count_ready_tasks(&worker, limit).await.map_err(to_message)?.into())
+            }
+            JsonRequest::StopCalls => {
+                cluster.stop_calls();
+                Ok(Value::Null)
+            }
             // Only the package of 03682169 asks this.
             JsonRequest::HasInputSets => Ok(true.into()),
             JsonRequest::CountsSteps => Ok(all_nodes_speak::<V12>(&cluster).await.into()),

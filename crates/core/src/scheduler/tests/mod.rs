@@ -10,6 +10,7 @@ mod exchanges;
 mod failures;
 mod fair_share;
 mod faults;
+mod finishing;
 mod fire_and_forget;
 mod fuzz;
 mod input_sets;

@@ -11,6 +11,7 @@ use smallvec::{SmallVec, smallvec};
 
 use crate::failure::FailureCause;
 use crate::ids::{Attempt, JobId, KindId, NodeId, TaskId, Time, WorkerId};
+use crate::protocol::{WorkerEffect, WorkerEffects, WorkerEvent, WorkerOrder};
 use crate::registry::Holding;
 use crate::spec::{Amount, PartOf, Requirements, Resources};
 use crate::wire::{Assignment, FromWorker, InputAt, KeptName, KeptSet, ListedOutput, Priority, ToWorker, WorkerStatus};
@@ -229,6 +230,13 @@ impl Env {
 
     pub(super) fn free(&mut self, index: u32) {
         self.event(Event::FromScheduler(ToWorker::Free { task: task(index) }));
+    }
+
+    pub(super) fn order(&mut self, order: WorkerOrder) {
+        let mut effects = WorkerEffects::default();
+        self.worker.apply(self.now, WorkerEvent::FromScheduler(round_trip(&order)), &mut effects);
+        self.effects.extend(effects.0.into_iter().filter_map(WorkerEffect::into_v10));
+        self.worker.check_invariants();
     }
 
     pub(super) fn change_pin(&mut self, change: PinChange) {

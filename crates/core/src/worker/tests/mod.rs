@@ -7,6 +7,7 @@ mod dispatch;
 mod env;
 mod failover;
 mod fetching;
+mod finishing;
 mod fuzz;
 mod limits;
 mod parts;

@@ -1,0 +1,27 @@
+//! The calls of Python tasks that finish although a failure or an interrupt has made their tasks unneeded.
+
+use starling_core::ids::{NodeId, TaskId};
+use starling_runtime::task::ClientError;
+
+use super::Cluster;
+
+impl Cluster {
+    /// From now on, a running Python task finishes its call if a failure makes it unneeded, or the release of one of
+    /// these tasks does.
+    #[doc(hidden)]
+    pub fn let_calls_finish(&self, tasks: &[TaskId]) {
+        self.client.let_calls_finish(tasks);
+    }
+
+    /// Cancels the tasks that are finishing their calls. Does not wait.
+    #[doc(hidden)]
+    pub fn stop_calls(&self) {
+        self.client.stop_calls();
+    }
+
+    /// The workers that were told to finish a call since this was last asked.
+    #[doc(hidden)]
+    pub async fn finishing_workers(&self) -> Result<Vec<NodeId>, ClientError> {
+        self.client.finishing_workers().await
+    }
+}

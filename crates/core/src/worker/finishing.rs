@@ -1,0 +1,43 @@
+//! Cancelled tasks that finish their current calls. They keep their slots, resources and timeouts until they return.
+
+use crate::ids::{Attempt, JobId, KindId, TaskId};
+use crate::protocol::WorkerEffects;
+
+use super::{Effect, Worker};
+
+impl Worker {
+    /// Names the functions whose tasks can stop between two calls. All others are cancelled at once.
+    #[doc(hidden)]
+    pub fn let_kinds_finish(&mut self, kinds: Vec<KindId>) {
+        self.finishing_kinds = kinds;
+    }
+
+    /// True if an [`Effect::Cancel`] of this task must let it finish its call.
+    #[doc(hidden)]
+    pub fn finishes_call(&self, task: TaskId) -> bool {
+        self.running.get(&task).is_some_and(|running| running.finishes_call)
+    }
+
+    pub(super) fn on_let_call_finish(&mut self, task: TaskId, attempt: Attempt) {
+        if let Some(assigned) = self.assignments.get(&task).filter(|assigned| assigned.attempt == attempt)
+            && self.finishing_kinds.contains(&assigned.kind)
+            && let Some(running) = self.running.get_mut(&task)
+        {
+            running.finishes_call = true;
+        }
+    }
+
+    pub(super) fn on_stop_calls(&mut self, job: JobId, effects: &mut WorkerEffects) {
+        let mut stopped = Vec::new();
+        for (task, running) in &mut self.running {
+            if task.job == job && std::mem::take(&mut running.finishes_call) {
+                stopped.push((*task, running.attempt));
+            }
+        }
+        stopped.sort_unstable();
+        for (task, attempt) in stopped {
+            effects.push(Effect::Cancel { task, attempt });
+            self.set_cancel_deadline(task);
+        }
+    }
+}
