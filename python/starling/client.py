@@ -445,12 +445,23 @@ class Client(
             open_clients.remove(self)
             self._subscriptions.close()
             try:
-                if self._owned is not None:
+                if self._owned is None:
+                    self._stop_calls_on_shared_session()
+                else:
                     self._owned.close()
                     if not self._session._is_forked:
                         self._session.deferrals.abandon_all()
             finally:
                 self._close_journal()
+
+    def _stop_calls_on_shared_session(self) -> None:
+        """The session of a cluster object outlives its last client, whose unneeded calls must not."""
+        session = self._session
+        if self.cluster is None or not session.finishing.may_exist:
+            return
+        if all(other._session is not session for other in open_clients.all_open()):
+            with contextlib.suppress(ClusterLost):
+                session.finishing.stop()
 
     @awaitable
     def shutdown(self, timeout: float | str | None = None) -> None:

@@ -20,6 +20,7 @@ from starling._core import source_changes
 from starling._core.garbage_collection import paused_gc
 from starling._core.keys import has_token
 from starling._core.lazy_exports import lazy_exports
+from starling._core.scopes import Scope
 from starling._core.task import Task
 from starling._dask_compat import graphs
 from starling._dask_compat.array_layers import find_arrays, find_arrays_of
@@ -37,7 +38,7 @@ from starling._graph.target import Target
 from starling._protocol import call_format, serialization
 from starling._shuffle.stages import Staging, submit_in_stages
 from starling.errors import ClusterLost, FutureCancelledError, StarlingError
-from starling.future import Future, futures_of
+from starling.future import Future
 from starling.local_cluster import LocalCluster
 
 if TYPE_CHECKING:
@@ -54,22 +55,28 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
 
     `optimize_graph` is accepted for compatibility with Dask, and ignored.
     """
-    if isinstance(dsk, frame_hooks.Unoptimized):
-        return dsk.compute(client, sync, options)
-    for _ in range(source_changes.RESTARTS_MAX):
-        journal = client._journal()
-        try:
-            return _get(client, dsk, keys, sync, options)
-        except StarlingError as error:
-            if journal.drop_unreadable(error) and repetition.can_restart(graphs.lower(dsk, keys), client._session):
-                continue
-            if not source_changes.is_source_change(error):
-                raise
-            failure = str(error)
-        if not repetition.can_restart(graphs.lower(dsk, keys), client._session):
-            raise StarlingError(failure)
-        warnings.warn(source_changes.restart_warning(failure), RuntimeWarning, stacklevel=2)
-    return _get(client, dsk, keys, sync, options)
+    with Scope(client._session, is_blocking=sync):
+        if isinstance(dsk, frame_hooks.Unoptimized):
+            return dsk.compute(client, sync, options)
+        for _ in range(source_changes.RESTARTS_MAX):
+            journal = client._journal()
+            try:
+                return _get(client, dsk, keys, sync, options)
+            except StarlingError as error:
+                is_repaired = journal.drop_unreadable(error) and _can_restart(client, dsk, keys)
+                if not is_repaired and not source_changes.is_source_change(error):
+                    raise
+                failure = str(error)
+            if not is_repaired:
+                if not _can_restart(client, dsk, keys):
+                    raise StarlingError(failure)
+                warnings.warn(source_changes.restart_warning(failure), RuntimeWarning, stacklevel=2)
+            client._session.finishing.wait_for_own()
+        return _get(client, dsk, keys, sync, options)
+
+
+def _can_restart(client: Client, dsk: Any, keys: Any) -> bool:
+    return repetition.can_restart(graphs.lower(dsk, keys), client._session)
 
 
 def _get(client: Client, dsk: Any, keys: Any, sync: bool, options: Mapping[str, Any]) -> Any:
@@ -79,18 +86,16 @@ def _get(client: Client, dsk: Any, keys: Any, sync: bool, options: Mapping[str, 
         lowered = _passes.lower(dsk, keys, settings, _lowers_for_retries(client, options))
     lowered = lowered._replace(keys=[lowered.keys, repetition.appending_keys(lowered.graph)])
     staging = Staging.BLOCKING if sync else Staging.NONE
-    futures = graphs.map_keys(
-        lowered.keys, _submit_lowered(client, lowered, options, not sync, staging, notice, settings).__getitem__
-    )
-    if not sync:
-        return futures[0]
+    futures = None
     try:
-        return client.gather(futures, asynchronous=False)[0]
-    except BaseException as error:
-        # The traceback refers to the futures, which would keep the rest of the graph running.
-        for future in futures_of(futures):
-            future.release()
-        if isinstance(error, Exception) and not isinstance(error, (ClusterLost, FutureCancelledError)):
+        with Scope(client._session):
+            by_key = _submit_lowered(client, lowered, options, not sync, staging, notice, settings)
+            futures = graphs.map_keys(lowered.keys, by_key.__getitem__)
+            return client.gather(futures, asynchronous=False)[0] if sync else futures[0]
+    except (ClusterLost, FutureCancelledError):
+        raise
+    except Exception:
+        if futures:
             versions.wait_for_first_comparison(client._session)
         raise
 
@@ -103,7 +108,7 @@ def compute(
     if not isinstance(collections, (list, tuple, set, frozenset)):
         return compute(client, [collections], optimize_graph, traverse, **options)[0]
     values = [delayed(each) if traverse and isinstance(each, _TRAVERSED) else each for each in collections]
-    with frame_hooks.rewritten(client, values, options, is_persisted=False) as values:
+    with Scope(client._session), frame_hooks.rewritten(client, values, options, is_persisted=False) as values:
         for position, _, futures in _submit_together(client, values, optimize_graph, options, finalize=True):
             (values[position],) = futures.values()
     return values
@@ -113,7 +118,7 @@ def persist(client: Client, collections: Any, optimize_graph: bool = True, **opt
     """Returns equivalent collections whose partitions are futures."""
     if not isinstance(collections, (list, tuple, set, frozenset)):
         return persist(client, [collections], optimize_graph, **options)[0]
-    with frame_hooks.rewritten(client, list(collections), options, is_persisted=True) as values:
+    with Scope(client._session), frame_hooks.rewritten(client, list(collections), options, is_persisted=True) as values:
         for position, collection, futures in _submit_together(client, values, optimize_graph, options, finalize=False):
             values[position] = _rebuild(collection, futures)
     return values
@@ -211,7 +216,11 @@ def _submit_lowered(
 
     def submit(stage: TaskGraph) -> dict[Any, Future]:
         with notice.watch(len(stage.nodes)):
-            return submit_graph(stage, target, _RUNNERS, _passes.GRAPH_PASSES, settings)
+            futures = submit_graph(stage, target, _RUNNERS, _passes.GRAPH_PASSES, settings)
+        # The next stage or a query takes these tasks over, so they are out of reach if the computation fails.
+        if (stage is not tasks or staging is Staging.NONE) and client._session.scopes.is_blocking():
+            client._session.finishing.mark([it._task for it in futures.values() if it._task.owner is not None])
+        return futures
 
     futures = submit_in_stages(tasks, target, submit, lowered.expression, staging)
     tasks.saver.label_futures(futures)

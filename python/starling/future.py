@@ -16,6 +16,7 @@ from starling._core import event_loop, open_clients
 from starling._core.callbacks import call_when_done, wait_for_callback
 from starling._core.client_base import ClientBase
 from starling._core.durations import deadline, seconds
+from starling._core.latch import Latch
 from starling._core.session import Session
 from starling._core.task import CANCELLED, ERROR, FINISHED, PENDING, Failure, Released, Task
 from starling._dask_compat.private_members import task_ref_class
@@ -443,7 +444,7 @@ def wait(fs: Any, timeout: float | str | None = None, return_when: str = "ALL_CO
 
 def wait_for(futures: list[Future], timeout: float | str | None, count: int) -> None:
     """Blocks until `count` of the futures are done."""
-    time_left, done = deadline(timeout), threading.Event()
+    time_left, done = deadline(timeout), Latch()
     _notify_when_done(futures, count, done.set)
     if futures and not futures[0]._task._session.wait_for(done, time_left()):
         raise _pending_error(futures, timeout)

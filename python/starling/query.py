@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import threading
 import warnings
 import weakref
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, TypeAlias, cast
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
+from starling import errors
 from starling._core import source_changes
 from starling._core.durations import deadline
-from starling._core.task import FINISHED, PENDING, Task
+from starling._core.scopes import Scope
+from starling._core.task import FINISHED, PENDING, Failure, Released, Task
 from starling._sql.arrow_exchange import (
     Partitions,
     StoredRows,
@@ -26,8 +29,9 @@ from starling._sql.file_tables import Table as Table
 from starling._sql.file_tables import locations_of
 from starling._sql.frame_tables import frame_to_table, is_frame, partitions_to_dask, scatter_table
 from starling._sql.parameters import Parameters, encode_parameters
+from starling._sql.statements import only_reads
 from starling._sql.storage_options import describe_storage, encode_storage_options
-from starling.errors import StarlingError
+from starling.errors import FutureCancelledError, StarlingError
 
 if TYPE_CHECKING:
     import dask.dataframe
@@ -37,12 +41,16 @@ if TYPE_CHECKING:
 
     from starling.client import Client
 
+_T = TypeVar("_T")
 Frame: TypeAlias = "pandas.DataFrame | polars.DataFrame | pyarrow.Table | dask.dataframe.DataFrame"
 """One of these, or another table with Arrow's C stream interface."""
 
 
 class Query:
     """A running query, as :meth:`Client.sql` returns it. Deleting this object cancels the query.
+
+    If Ctrl-C interrupts the wait for its rows, a query that only reads stops, and the next fetch starts it again. A
+    statement that writes continues, and is never repeated. A `timeout` stops nothing.
 
     Examples
     --------
@@ -80,19 +88,37 @@ class Query:
             request |= describe_storage(common_options, {name: it for name, it in by_table.items() if it})
         if parameters is not None:
             request["parameters"] = encode_parameters(parameters)
-        frames = {name: frame_to_table(client, name, given) for name, given in tables.items() if name not in files}
         self.sql = sql
         self._client = client
+        self._request = request
         self._lock = threading.RLock()
-        self._is_prefetched = not frames
+        self._starting = threading.RLock()
         # The current holder of the rows. Each holder replaces the previous one, whose memory is then freed.
         self._rows: Task | StoredRows
-        # The query releases the partitions of a Dask DataFrame, and so cannot read them again.
-        self._restarts_left = 0 if any(it.release for it in frames.values()) else source_changes.RESTARTS_MAX
-        self._request = request
+        # What another start needs, until the query has ended.
+        self._frames: dict[str, Partitions | Frame] = {name: it for name, it in tables.items() if name not in files}
+        self._is_prefetched = not self._frames
+        self._is_stopped = False
         # Only a statement without side effects leaves rows on the workers.
         self._is_fetching = False
-        self._follow(start_query(client._session, request, frames), frames)
+        self._restarts_left = source_changes.RESTARTS_MAX
+        self._start()
+
+    def _start(self) -> None:
+        """This may wait for the cluster, so it must not hold the lock, which the reader thread takes."""
+        with Scope(self._client._session, is_blocking=True):
+            frames = {}
+            for name, given in self._frames.items():
+                frames[name] = given if isinstance(given, Partitions) else frame_to_table(self._client, name, given)
+                if frames[name].release:
+                    # The query releases the partitions of a Dask DataFrame, and so cannot read them again.
+                    self._restarts_left = 0
+                else:
+                    self._frames[name] = frames[name]
+            task = start_query(self._client._session, self._request, frames)
+            with self._lock:
+                self._is_stopped = False
+                self._follow(task, frames)
 
     def _follow(self, task: Task, sources: object) -> None:
         """Makes this task the holder of the rows. Its callback must not keep the query alive."""
@@ -109,10 +135,10 @@ class Query:
         """Requests rows stored on the workers, if the client wants them. Returns the current holder without waiting."""
         with self._lock:
             rows = self._rows
-            if isinstance(rows, Task) and rows.status != PENDING:
+            if isinstance(rows, Task) and rows.status != PENDING and not self._is_stopped:
                 if not has_stored_rows(rows):
                     if rows.status == FINISHED or not self._can_restart():
-                        rows.sources = None
+                        rows.sources, self._frames = None, {}
                 elif is_wanted or self._is_prefetched:
                     self._is_fetching = True
                     self._follow(request_rows(rows), rows.sources)
@@ -123,17 +149,65 @@ class Query:
 
     def _restart(self, failed: Task, error: StarlingError) -> bool:
         """Runs the query again if a source has changed while its rows were fetched. Returns False if it cannot."""
-        with self._lock:
+        with self._starting:
             if self._rows is not failed:
                 # Another thread has done so.
                 return True
             if not (self._can_restart() and source_changes.is_source_change(error)):
                 return False
             self._restarts_left -= 1
-            frames = cast("Mapping[str, Partitions]", failed.sources)
-            self._follow(start_query(self._client._session, self._request, frames), frames)
-        warnings.warn(source_changes.restart_warning(str(error)), RuntimeWarning, stacklevel=3)
+            self._start()
+        warnings.warn(source_changes.restart_warning(str(error)), RuntimeWarning, stacklevel=5)
         return True
+
+    def _fetch(self, wait: Callable[[], _T]) -> _T:
+        """Calls a function that waits for the rows. An interrupt stops the query until the next fetch."""
+        while True:
+            with self._starting:
+                if self._is_stopped:
+                    self._start()
+            rows = self._rows
+            try:
+                return wait()
+            except FutureCancelledError:
+                # An interrupt of another thread's fetch does not end this one.
+                if not self._is_stopped and (self._rows is rows or isinstance(self._rows, Released)):
+                    raise
+            except BaseException as error:
+                if not isinstance(error, Exception):
+                    self._stop()
+                raise
+
+    def _stop(self) -> None:
+        with self._lock:
+            rows = self._rows
+            if not isinstance(rows, Task) or not (rows.status == PENDING or has_stored_rows(rows)):
+                return
+            if not only_reads(self.sql):
+                return
+            self._is_stopped = True
+        self._client._session.release([rows], lets_calls_finish=False)
+
+    def cancel(self) -> None:
+        """Stops the query, also one that writes, and drops its rows. Later fetches raise `FutureCancelledError`.
+
+        It does not wait. What a statement has written so far may remain. The frames from :meth:`to_dask` stay usable.
+
+        Examples
+        --------
+        >>> query = client.sql("SELECT sum(value) FROM generate_series(1, 1000000000000)")
+        >>> query.cancel()
+        >>> query
+        <Query: cancelled, ...>
+        """
+        session = self._client._session
+        cancelled = Released(session.new_task("query"))
+        cancelled.failure = Failure(errors.CANCELLED, "the query was cancelled: call client.sql again")
+        with self._starting, self._lock:
+            rows, self._rows = self._rows, cancelled
+            self._frames, self._is_stopped = {}, False
+        if isinstance(rows, Task) and not isinstance(rows, Released):
+            session.release([rows], lets_calls_finish=False)
 
     def to_arrow(self, timeout: float | str | None = None) -> pyarrow.Table:
         """Waits for the query, and returns the result as a `pyarrow.Table`.
@@ -143,9 +217,11 @@ class Query:
         timeout
             How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
         """
+        return self._fetch(functools.partial(self._receive_table, deadline(timeout)))
+
+    def _receive_table(self, time_left: Callable[[], float | None]) -> pyarrow.Table:
         import pyarrow
 
-        time_left = deadline(timeout)
         while isinstance(rows := self._advance(is_wanted=True), Task):
             try:
                 if (table := receive_rows(rows, time_left())) is not None:
@@ -174,17 +250,23 @@ class Query:
         StarlingError
             The query has failed.
         """
+        self._is_prefetched = False
+        return partitions_to_dask(self._client, self._fetch(self._take_partitions), options)
+
+    def _take_partitions(self) -> StoredRows:
         with self._lock:
-            self._is_prefetched, rows = False, self._rows
+            rows = self._rows
         if isinstance(rows, Task):
             if (table := receive_rows(rows)) is not None:
                 rows = scatter_table(self._client, table)
             else:
-                partitions = take_partitions(self._client, rows)
+                with Scope(self._client._session):
+                    partitions = take_partitions(self._client, rows)
                 for future in partitions:
                     future._task.sources = rows.sources
                 self._rows = rows = partitions
-        return partitions_to_dask(self._client, rows, options)
+                self._frames = {}
+        return rows
 
     def to_pandas(self, **options: Any) -> pandas.DataFrame:
         """Waits for the query, and returns the result as a pandas DataFrame.
@@ -206,7 +288,8 @@ class Query:
 
     def __repr__(self) -> str:
         rows = self._advance()
-        return f"<Query: {rows.status if isinstance(rows, Task) else FINISHED}, {self.sql!r}>"
+        status = rows.status if isinstance(rows, Task) else FINISHED
+        return f"<Query: {'interrupted' if self._is_stopped else status}, {self.sql!r}>"
 
 
 def _working_directory() -> str | None:

@@ -16,6 +16,7 @@ from starling._blocks.rules import storage
 from starling._blocks.selections.pushing import push_selections
 from starling._dask_compat.foreign_sources import is_foreign_source
 from starling._dask_compat.known_functions import Access, Role, record_of
+from starling._protocol import unneeded
 from starling._protocol.task_keys import step_reporter
 
 _SHARED_COST_MAX: Final = 5
@@ -52,6 +53,8 @@ def _run_calls(program: Program, values: Sequence[object], dispatcher: Dispatche
         if _may_have_effect(call, registers):
             # Pending steps must neither see what the call does to their inputs, nor fail after it.
             registers = list(map(force, registers))
+        if unneeded.tasks:
+            unneeded.check()
         function = registers[call.function]
         args, kwargs = call.arguments(registers)
         for register in call.released:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import functools
+import traceback
 from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from starling._core.callbacks import wait_for_callback
+from starling._core.deferral import Interrupted
 from starling._core.event_loop import in_thread
 from starling._core.task import PENDING, Failure, Fetch, Task
 from starling._protocol.pinned_results import UnpicklableResultError
@@ -27,10 +29,27 @@ def tasks_of(futures: Any) -> list[Task]:
 def gather(futures: Any, skip_errors: bool) -> Any:
     """Waits for the results. Returns the `Failure` of the first task to fail, unless `skip_errors` is set."""
     tasks = tasks_of(futures)
-    gathered = _gather(futures, tasks, skip_errors)
+    try:
+        gathered = _gather(futures, tasks, skip_errors)
+    except Interrupted:
+        raise
+    except BaseException as error:
+        _let_calls_finish(tasks)
+        # A prompt keeps the traceback, which must not keep futures that the user has dropped.
+        traceback.clear_frames(error.__traceback__)
+        del futures, tasks
+        raise
+    if isinstance(gathered, Failure):
+        _let_calls_finish(tasks)
     if tasks:
         tasks[0]._session.show_output()
     return gathered
+
+
+def _let_calls_finish(tasks: list[Task]) -> None:
+    """If the futures are dropped after this `gather` has raised, that is because of the error or the interrupt."""
+    for session in {task._session for task in tasks}:
+        session.finishing.mark_and_watch([task for task in tasks if task._session is session])
 
 
 def _gather(futures: Any, tasks: list[Task], skip_errors: bool) -> Any:
@@ -71,7 +90,11 @@ def _load(task: Task, fetch: Fetch, results: dict[Task, Any], skip_errors: bool)
 
 async def gather_async(futures: Any, skip_errors: bool) -> Any:
     """Awaits the results, and raises the first failure. Waiting for the tasks does not occupy a thread."""
-    await _wait_until_done(futures, skip_errors)
+    try:
+        await _wait_until_done(futures, skip_errors)
+    except BaseException:
+        _let_calls_finish(tasks_of(futures))
+        raise
     gathered = await in_thread(gather, futures, skip_errors)
     if isinstance(gathered, Failure):
         raise gathered.exception()

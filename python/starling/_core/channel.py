@@ -19,9 +19,11 @@ from typing import Any, Final
 from starling import errors
 from starling._core.background_warnings import show_warning
 from starling._core.deferral import Deferrals
+from starling._core.finishing_calls import FinishingCalls
 from starling._core.large_errors import LargeErrors
+from starling._core.latch import Latch
 from starling._core.rpc_request import RpcRequest
-from starling._core.task import FINISHED, LOST, PENDING, Failure, Fetch, Latch, Task
+from starling._core.task import FINISHED, LOST, PENDING, Failure, Fetch, Task
 from starling._protocol import error_format, wire
 from starling._protocol.task_keys import TaskKeys
 from starling._protocol.wire import Connection, Frame, Value
@@ -36,6 +38,7 @@ class Channel:
 
     deferrals: Deferrals
     large_errors: LargeErrors
+    finishing: FinishingCalls
 
     def __init__(self, connection: Connection, first_number: int) -> None:
         self._connection = connection
@@ -47,7 +50,7 @@ class Channel:
         self._awaited: dict[int, threading.Event | Latch] = {}
         self.failures = 0
         """The number of times that a task has failed or was cancelled."""
-        self._failure_waiters: set[threading.Event] = set()
+        self._failure_waiters: set[Latch] = set()
         self._close_reason: Failure | None = None
         self._is_forked = False
         self.before_waiting: Callable[[int], Callable[[], None] | None] | None = None
@@ -141,6 +144,8 @@ class Channel:
                 elif task is not None and kind in _COMPLETION_KINDS:
                     value = Value(body, descriptor) if kind == wire.VALUE else None
                     failure = self._failure_of(task, body) if kind == wire.FAILED else None
+                    if failure is not None and self.finishing.may_follow_failure:
+                        callbacks.append(self.finishing.note_failure())
                     callbacks += task._handle_completion(value, failure)
                 elif kind == wire.ANSWER and task is not None:
                     cause = json.loads(body)["cause"]
@@ -192,6 +197,7 @@ class Channel:
                 task._fetches = None
                 if task.status == PENDING or (task.status == FINISHED and task._value is None):
                     callbacks += task._set_done(LOST, None, failure)
+        self.finishing.wake()
         for fetch in fetches:
             fetch.arrive(None, failure)
         for callback in callbacks:

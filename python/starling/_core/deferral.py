@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling._core.durations import deadline
+from starling._core.latch import Latch
 
 if TYPE_CHECKING:
     from starling._core.session import Session
@@ -56,7 +57,7 @@ class Deferral:
         self.is_interrupted = False
         self.is_abandoned = False
         """True if nobody needs the tasks any more."""
-        self.finished = threading.Event()
+        self.finished = Latch()
         self._is_interruptible = False
         self._collected: list[object] = []
         self.placeholders = [weakref.ref(task, self._on_collected) for task in placeholders]
@@ -126,6 +127,7 @@ class Deferrals:
         and they must have been sent.
         """
         tasks = [self._session.new_task(key) for key in keys]
+        self._session.scopes.own(tasks)
         deferral = Deferral(tasks, is_optional)
         run = functools.partial(contextvars.copy_context().run, self._run, deferral, submit)
         thread = threading.Thread(target=run, name="starling-deferral", daemon=True)
@@ -178,6 +180,7 @@ class Deferrals:
         with self._lock:
             if any(map(self.is_unsent, inputs)):
                 task: Task = self._session.new_task(key)
+                self._session.scopes.own([task])
                 self._add(task, _BufferedCall(list(inputs), send, nbytes))
                 self._buffered_bytes += nbytes
                 return task
@@ -206,7 +209,8 @@ class Deferrals:
         # The cluster does not know a placeholder that has failed.
         is_lost = any(it.status == "lost" for it in call.inputs)
         try:
-            outcome: Task | str = "one of its inputs is lost" if is_lost else call.send()
+            is_dropped = is_lost or task.status == "cancelled"
+            outcome: Task | str = "one of its inputs is lost" if is_dropped else call.send()
         except Exception as error:
             outcome = str(error)
         self._resolve(task, outcome)
@@ -242,6 +246,13 @@ class Deferrals:
                 stack += set(submission.inputs) - seen
                 seen.update(submission.inputs)
         return deferrals
+
+    def abandon_released(self) -> None:
+        """Ends the deferrals whose placeholders have all been released."""
+        for deferral in list(self.running):
+            placeholders = (reference() for reference in deferral.placeholders)
+            if all(task is None or task.status == "cancelled" for task in placeholders):
+                deferral.abandon()
 
     def abandon_all(self) -> None:
         """Ends the threads before the interpreter does, so that they remove their temporary files."""

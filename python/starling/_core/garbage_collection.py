@@ -18,3 +18,9 @@ class paused_gc:  # noqa: N801
     def __exit__(self, *error: object) -> None:
         if self._was_enabled:
             gc.enable()
+            self._was_enabled = False
+
+    def __del__(self) -> None:
+        # Ctrl-C can land where a `with` statement skips its exit.
+        if getattr(self, "_was_enabled", False):
+            gc.enable()

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from starling._core import error_files
+from starling._core.latch import Latch
 from starling._protocol import call_format, plain_pickles, wire
 from starling._protocol.error_format import Location
 
@@ -30,7 +31,7 @@ class _Download:
     def __init__(self, location: Location) -> None:
         self.location = location
         self.records: bytes | None = None
-        self.done = threading.Event()
+        self.done = Latch()
 
 
 class LargeErrors:
@@ -115,7 +116,7 @@ class LargeErrors:
         call = call_format.pickle_call(call_format.pickle_function(error_files.read), (names,), {})
         task = self._session.run_on("large errors", call, {"workers": [batch[0].location.worker]})
         # The session's own waits would tell a worker that this thread's task is blocked.
-        answered = threading.Event()
+        answered = Latch()
         task.when_done(answered.set)
         if answered.wait(_TIMEOUT_SECONDS) and task._value is not None:
             contents = plain_pickles.loads(wire.pieces_of(task._value)[0])

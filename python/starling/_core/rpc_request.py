@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
-import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from starling import errors
+from starling._core.latch import Latch
 from starling._protocol import wire
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ class RpcRequest:
     def __init__(self, session: Channel, name: str, details: dict[str, Any]) -> None:
         self._session, self._name, self._details = session, name, details
         self._number = next(session._numbers)
-        self.arrived = threading.Event()
+        self.arrived = Latch()
         self._body: bytes | None = None
         self._failure: Failure | None = None
         self._on_late_response: Callable[[Any], None] | None = None

@@ -6,6 +6,7 @@ import functools
 import itertools
 import json
 import struct
+import threading
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -15,8 +16,10 @@ from starling import errors
 from starling._code.sender import CodeSender
 from starling._core.channel import Channel
 from starling._core.deferral import Deferrals
+from starling._core.finishing_calls import FinishingCalls
 from starling._core.large_errors import LargeErrors
 from starling._core.rpc_request import RpcRequest
+from starling._core.scopes import Scopes
 from starling._core.task import CANCELLED, ERROR, FINISHED, LOST, PENDING, Failure, Released, Task
 from starling._protocol import wire
 from starling._protocol.call_format import Input, PickledCall, with_save_request
@@ -53,6 +56,8 @@ class Session(Channel):
         self.code = CodeSender()
         self.deferrals = Deferrals(self)
         self.large_errors = LargeErrors(self)
+        self.finishing = FinishingCalls(self)
+        self.scopes = Scopes()
         super().__init__(connection, first_number)
 
     def submit(
@@ -63,15 +68,19 @@ class Session(Channel):
         is_silent: bool = False,
         is_listed: bool = True,
         save_request: bytes | None = None,
+        may_wait_for_key: bool = True,
     ) -> Task:
         """Submits a call without waiting. With `is_listed`, :meth:`find` can look it up by key. `save_request`
-        asks the worker to save the result in a journal."""
-        if self.deferrals.unsent and self._has_placeholder(call[1]):
-            return self._buffer_call(key, call, options, is_silent, is_listed, save_request)
+        asks the worker to save the result in a journal. The call waits for an unneeded one with its key."""
+        gate = self.finishing.gate_for(key) if self.finishing.may_exist and may_wait_for_key else None
+        if gate is not None or (self.deferrals.unsent and self._has_placeholder(call[1])):
+            return self._buffer_call(key, call, options, is_silent, is_listed, save_request, gate)
         pieces, inputs = self.prepare_call(key, call, options, save_request)
         self.has_submitted = True
         prefix = self._prefix(options, inputs)
         task = self.new_task(key)
+        if self.scopes.by_thread:
+            self.scopes.own([task])
         if inputs and self.code.has_holders:
             task.code = self.code.holder_among(inputs)
         self.keys.recent.append((task.number, key))
@@ -85,20 +94,30 @@ class Session(Channel):
         return any(map(self.deferrals.is_unsent, inputs))
 
     def _buffer_call(
-        self, key: Any, call: PickledCall, options: bytes, is_silent: bool, is_listed: bool, request: bytes | None
+        self,
+        key: Any,
+        call: PickledCall,
+        options: bytes,
+        is_silent: bool,
+        is_listed: bool,
+        request: bytes | None,
+        gate: Task | None,
     ) -> Task:
         # The buffers may belong to the program's arrays.
         copy: Any = [bytes(piece) for piece in call[0]], list(call[1])
 
         def send() -> Task:
-            task = self.submit(key, copy, options, is_silent, is_listed=False, save_request=request)
+            task = self.submit(
+                key, copy, options, is_silent, is_listed=False, save_request=request, may_wait_for_key=False
+            )
             # The cluster did not know this dependent when one of its finished inputs was cancelled.
             if any(it.status == CANCELLED and it in self._cancelled_results for it in uncancelled):
                 self.cancel([task])
             return task
 
         uncancelled = [task for task in copy[1] if task.status != CANCELLED]
-        task = self.deferrals.buffer(key, copy[1], send, sum(map(len, copy[0])))
+        awaited = copy[1] if gate is None else [*copy[1], gate]
+        task = self.deferrals.buffer(key, awaited, send, sum(map(len, copy[0])))
         if is_listed:
             self.name(key, task)
         return task
@@ -107,12 +126,16 @@ class Session(Channel):
         """Gives a placeholder the number and state of a task, which must not be used afterwards. Returns the callbacks
         to run."""
         with self._lock:
+            if placeholder.number not in self._by_number:
+                # It has been released.
+                return ()
             placeholder.number, task.number = task.number, placeholder.number
             self._by_number[placeholder.number] = weakref.ref(placeholder)
             self._by_number.pop(task.number, None)
             placeholder.code, placeholder._has_stale_completion = task.code, task._has_stale_completion
             if hasattr(task, "sources"):
                 placeholder.sources = task.sources
+            self.finishing.renew_mark(placeholder)
             placeholder._callbacks = [*(placeholder._callbacks or ()), *(task._callbacks or ())]
             return () if task.status == PENDING else placeholder._set_done(task.status, task._value, task.failure)
 
@@ -131,6 +154,7 @@ class Session(Channel):
         # A shuffle read needs the modules of the writes to load their parts.
         code = self.code.holder_for(self, [], members)
         task = self.new_task(key)
+        self.scopes.own([task])
         task.code = code
         self._connection.send(*wire.value_frame(wire.SUBMIT, task.number, [], wire.SILENT, prefix))
         return task
@@ -163,6 +187,7 @@ class Session(Channel):
             for task in tasks:
                 task.code = holder
         references = list(map(weakref.ref, tasks))
+        self.scopes.own(tasks)
         with self._lock:
             self._by_number.update(zip(numbers, references, strict=True))
             if self._close_reason is not None:
@@ -182,6 +207,7 @@ class Session(Channel):
         if not inputs:
             return prefix
         self.check_inputs(inputs)
+        self.finishing.may_follow_failure = self.finishing.is_supported
         if self.deferrals.unsent:
             self.deferrals.submit_now(inputs)  # type: ignore[arg-type]
         return prefix + wire.pack_numbers([dependency.number for dependency in inputs])
@@ -208,7 +234,9 @@ class Session(Channel):
 
     def send_ahead(self, key: Any, pieces: Sequence[Buffer]) -> Task:
         """Scatters an unlisted value as an input of tasks that are about to be submitted."""
-        return self.scatter(key, pieces, is_listed=False)
+        task = self.scatter(key, pieces, is_listed=False)
+        self.scopes.own([task])
+        return task
 
     def request(self, kind: int, key: Any, pieces: Sequence[Buffer], prefix: bytes = b"") -> Task:
         """Sends a request whose response is a value that is not stored on any worker."""
@@ -228,6 +256,7 @@ class Session(Channel):
     def query(self, query: bytes) -> Task:
         """Starts a query without waiting. Its result is one buffer with the rows, empty if they stay on the workers."""
         task = self.new_task("query")
+        self.scopes.own([task])
         self._connection.post(wire.QUERY, task.number, query)
         return task
 
@@ -284,7 +313,11 @@ class Session(Channel):
         """The task of this key, if a future of it exists. Cancelled tasks do not count."""
         reference = self._by_key.get(key)
         task = None if reference is None else reference()
-        return None if task is None or task.status in (CANCELLED, LOST) else task
+        if task is None or task.status in (CANCELLED, LOST):
+            return None
+        if task.owner is not None and task.owner != threading.get_ident():
+            task.owner = None
+        return task
 
     def find_all(self, keys: Iterable[Any]) -> dict[Any, Task]:
         """The tasks that :meth:`find` finds for these keys."""
@@ -335,9 +368,37 @@ class Session(Channel):
         for callback in callbacks:
             callback()
 
+    def release(self, tasks: Sequence[Task], lets_calls_finish: bool) -> None:
+        """Releases tasks although something still refers to them. Unlike a cancellation, that spares those which
+        other tasks need."""
+        if not tasks or self.is_over or self._is_forked:
+            return
+        may_leave_calls = lets_calls_finish and any(task.status == PENDING for task in tasks)
+        if may_leave_calls:
+            self.finishing.mark(tasks)
+        failure = Failure(errors.CANCELLED, "the task was released, since its computation has ended: start that again")
+        callbacks: list[Callable[[], None]] = []
+        with self._lock:
+            # The last go first, so that none of them begins in the slot of an earlier one.
+            for task in reversed(tasks):
+                self._connection.release(task.number)
+                self._by_number.pop(task.number, None)
+                while task._fetches:
+                    task._fetches.popleft().arrive(None, failure)
+                callbacks += task._set_done(CANCELLED, None, failure)
+        self.deferrals.abandon_released()
+        if may_leave_calls:
+            self.finishing.note_release()
+        for callback in callbacks:
+            callback()
+
     def retry(self, tasks: Sequence[Task]) -> None:
         """Reruns tasks that are done."""
         tasks = [task for task in tasks if not isinstance(task, Released)]
+        if self.finishing.may_exist and self.finishing.exist():
+            # The cluster might run an input again on one worker while another is still finishing it.
+            repeated = set(self.rpc("dependencies", tasks=[task.number for task in tasks]))
+            self.finishing.wait_for(lambda call: call.number in repeated)
         with self._lock:
             for task in tasks:
                 task.status, task._value, task.failure = PENDING, None, None
@@ -361,6 +422,8 @@ class Session(Channel):
         """Cancels all tasks, and makes the cluster restart its Python processes."""
         with self._lock:
             tasks = self._tasks()
+        if self.finishing.may_exist:
+            self.finishing.stop()
         self.deferrals.submit_now(tasks, is_cancellation=True)
         self.rpc("restart", timeout)
         self.code.note_restart()

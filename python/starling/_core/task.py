@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import queue
 import struct
-import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
+from starling._core.latch import Latch
 from starling._protocol import error_format, exception_pickles, serialization, wire
 from starling._protocol.wire import Buffer, Received
 
@@ -27,27 +26,6 @@ _UNCUT_IS_LOST: Final = (
     "The uncut exception cannot be fetched: its worker has left, does not answer, or has dropped it for newer ones. "
     "Run the task again to get it."
 )
-
-
-class Latch:
-    """A faster `threading.Event`, for a single wait by a single thread."""
-
-    __slots__ = ("_signals",)
-
-    def __init__(self) -> None:
-        self._signals: queue.SimpleQueue[bool] = queue.SimpleQueue()
-
-    def set(self) -> None:
-        self._signals.put(True)
-
-    def is_set(self) -> bool:
-        return not self._signals.empty()
-
-    def wait(self, timeout: float | None) -> bool:
-        try:
-            return self._signals.get(timeout=timeout and max(timeout, 0))
-        except queue.Empty:
-            return False
 
 
 class Failure:
@@ -101,6 +79,7 @@ class Task:
         "is_named",
         "key",
         "number",
+        "owner",
         "serial",
         "sources",
         "status",
@@ -127,6 +106,8 @@ class Task:
         self.key = key
         self.is_named = False
         """True if the user chose the key, so that it does not identify the value."""
+        self.owner: int | None = None
+        """The thread of the call that has submitted it, until that returns or another finds it. See `scopes.py`."""
         self.status = PENDING
         self.failure: Failure | None = None
         self.code: Task | None = None
@@ -141,10 +122,10 @@ class Task:
     def __del__(self) -> None:
         # This can run at any time on any thread, so it must not take a lock.
         session = self._session
-        session._by_number.pop(self.number, None)
-        session._collected_keys.append(self.key)
         if not session._is_forked and session._close_reason is None:
             session._connection.release(self.number)
+        session._by_number.pop(self.number, None)
+        session._collected_keys.append(self.key)
 
     @property
     def is_sent(self) -> bool:
@@ -176,7 +157,7 @@ class Task:
 
     def wait_or_fail(self, failures: int) -> None:
         """Waits until the task is done, or the session's failure count exceeds `failures`."""
-        session, wakeup = self._session, threading.Event()
+        session, wakeup = self._session, Latch()
         with session._lock:
             if session.failures != failures:
                 return
@@ -198,8 +179,9 @@ class Task:
                 return Fetch(None, self.failure)
             if self._fetches is None:
                 self._fetches = deque()
-            self._fetches.append(fetch)
+            # In this order, Ctrl-C leaves no fetch that never gets an answer, and that would take the next one's.
             self._session._connection.put(wire.FETCH, self.number)
+            self._fetches.append(fetch)
         self._session._connection.wake()
         return fetch
 
@@ -245,9 +227,9 @@ class Fetch:
 
     def __init__(self, value: Received | None = None, failure: Failure | None = None) -> None:
         self.value, self.failure = value, failure
-        self.arrived: threading.Event | None = None
+        self.arrived: Latch | None = None
         if value is None and failure is None:
-            self.arrived = threading.Event()
+            self.arrived = Latch()
 
     def arrive(self, value: Received | None, failure: Failure | None) -> None:
         self.value, self.failure = value, failure

@@ -6,7 +6,6 @@ import contextlib
 import functools
 import platform
 import sys
-import threading
 import time
 import weakref
 from collections.abc import Mapping
@@ -16,6 +15,7 @@ from starling import errors
 from starling._core import plain_results
 from starling._core.background_warnings import show_warning
 from starling._core.callbacks import call_when_done
+from starling._core.latch import Latch
 from starling._core.rpc_request import RpcRequest
 from starling._core.session import Session
 from starling._core.task import PENDING, Task
@@ -33,7 +33,7 @@ _MIXED_POLL_INTERVAL_SECONDS: Final = 3.0
 _FIRST_COMPARISON_SECONDS: Final = 3.0
 """The longest time for which an error is delayed, so that a warning can explain it."""
 
-_first_comparisons: Final[weakref.WeakKeyDictionary[Session, threading.Event]] = weakref.WeakKeyDictionary()
+_first_comparisons: Final[weakref.WeakKeyDictionary[Session, Latch]] = weakref.WeakKeyDictionary()
 """For each watched session, an event that is set once a worker has been compared."""
 
 Versions = Mapping[str, str | None]
@@ -99,7 +99,7 @@ def watch(session: Session) -> None:
     # Completed tasks are dropped, since their results would keep the cluster from scaling down to zero.
     version_tasks: dict[str, Task | None] = {}
     warned: set[str] = set()
-    has_compared = _first_comparisons[session] = threading.Event()
+    has_compared = _first_comparisons[session] = Latch()
 
     def warn(difference: str, message: str) -> None:
         if difference and difference not in warned:

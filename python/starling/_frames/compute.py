@@ -192,14 +192,22 @@ def _run(
 ) -> list[Expr] | None:
     """Runs or defers the native fragments. Returns the remaining expressions, or None if tasks must run everything."""
 
+    has_run = False
+
     def execute(plan: Plan) -> Done | UseTasks:
+        nonlocal has_run
         if obstacle := _find_obstacle(options):
             return UseTasks(plan, TasksReason.OPTIONS, obstacle)
+        if has_run:
+            client._session.finishing.wait_for_own()
+        has_run = not is_deferred
         roots = _defer(client, plan, settings) if is_deferred else run_once(client, plan).roots
         return Done(plan, _check_remainder(roots, plan.request, is_deferred))
 
     outcome = run_loop(first, execute)
     _report(client, outcome, settings)
+    if has_run and isinstance(outcome, UseTasks):
+        client._session.finishing.wait_for_own()
     return outcome.roots if isinstance(outcome, Done) else None
 
 

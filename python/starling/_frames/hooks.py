@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from starling import _fallbacks
 from starling._core import journal_hooks, open_clients, task_context
 from starling._core.context_values import setting
+from starling._core.scopes import Scope
 from starling._dask_compat import import_hooks, patching, releases
 from starling._dask_compat.private_members import frame_class
 from starling._dask_compat.sort_samples import SampleSeed, keep_divisions
@@ -224,7 +225,8 @@ def _persist(persist: Callable[..., Any], frame: Any, /, *args: Any, **options: 
     from dask.base import get_scheduler
 
     client = client_of(get_scheduler(scheduler=options.get("scheduler")))
-    with rewritten(client, [frame], options, is_persisted=True) as (remainder,):
+    scope = contextlib.nullcontext() if client is None else Scope(client._session)
+    with scope, rewritten(client, [frame], options, is_persisted=True) as (remainder,):
         return persist(remainder, *args, **options)
 
 

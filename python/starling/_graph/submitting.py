@@ -31,11 +31,7 @@ from starling.future import Future
 def submit_steps(graph: TaskGraph, target: Target, steps: Iterable[Step]) -> dict[Key, Future]:
     """Returns the future of each wanted key. The client holds no other task, so the cluster frees their outputs."""
     submitted: MutableMapping[Any, Task] = weakref.WeakKeyDictionary() if graph.releases_early else {}
-    try:
-        tasks = _send_steps(graph, target, steps, submitted)
-    finally:
-        # The traceback of an error refers to this dict.
-        submitted.clear()
+    tasks = _send_steps(graph, target, steps, submitted)
     renamed = register_keys(target.session, tasks, graph.ambiguous) if graph.keeps_futures else {}
     return {key: Future(task, target.client, renamed.get(key, key)) for key, task in tasks.items()}
 

@@ -19,6 +19,7 @@ from starling._protocol import (
     ownership,
     serialization,
     task_keys,
+    unneeded,
 )
 from starling._protocol.main_thread import on_main, routed, routed_step, task_thread
 from starling._protocol.wire import Buffer
@@ -73,13 +74,19 @@ class FusedSteps:
                 values.update(_take(outputs, step.sources))
             task_keys.steps_by_thread[thread] = step.key
             try:
-                outputs[step.key] = routed(_load(step.pieces))(values)
+                outputs[step.key] = _run_node(routed(_load(step.pieces)), values)
             finally:
                 task_keys.steps_by_thread.pop(thread, None)
             values.clear()
             if step is not self._steps[-1]:
                 _isolate(outputs, step.key)
         return outputs.popitem()[1]
+
+
+def _run_node(node: Any, values: dict[Any, Any]) -> Any:
+    if unneeded.tasks:
+        unneeded.check()
+    return node(values)
 
 
 def run_template(
@@ -226,6 +233,8 @@ def run_calls(
     values.clear()
     get = registers.__getitem__
     for output, function_register, args, kwargs, released in calls:
+        if unneeded.tasks:
+            unneeded.check()
         function = get(function_register) if route is None else route(get(function_register))
         if kwargs:
             registers[output] = function(*map(get, args), **{name: get(at) for name, at in kwargs})

@@ -130,6 +130,11 @@ def _builtin_key(key: Any) -> Any:
     return float(key) if isinstance(key, numbers.Real) else repr(key)
 
 
+def key_text(key: Any) -> str:
+    """A form of the key on which a client and its workers agree."""
+    return repr(_builtin_key(key))
+
+
 def with_keys(tails: Iterable[bytes], keys: list[str], options: bytes, is_observed: bool) -> list[Buffer]:
     """Like :func:`with_key` for the small calls of one `map`, whose keys differ only in their hash."""
     calls = zip(tails, keys, strict=True)

@@ -40,6 +40,7 @@ QUERY: Final = 12
 SUBMIT_ALL: Final = 13
 RUN_ON: Final = 15
 ORDER: Final = 27
+LET_CALLS_FINISH: Final = 50
 # From the host to a client.
 VALUE: Final = 8
 ENDED: Final = 9
@@ -156,11 +157,10 @@ class Connection:
         self._released: deque[int] = deque()
         self._writing = threading.Lock()
         self._wake: queue.SimpleQueue[bool] = queue.SimpleQueue()
-        self._is_woken = False
         self._polls_releases = False
         self.has_waited = False
         """Set after waiting for the peer. The next frame is probably alone, so it is written without batching."""
-        self._queue_drained = threading.Event()
+        self._drained: queue.SimpleQueue[bool] = queue.SimpleQueue()
         self._is_over = False
         self._writer: threading.Thread | None = None
 
@@ -182,8 +182,8 @@ class Connection:
 
     def wake(self) -> None:
         """Wakes the writer thread."""
-        if not self._is_woken:
-            self._is_woken = True
+        # A flag beside the queue could be left set by Ctrl-C.
+        if self._wake.empty():
             self._wake.put(True)
 
     def post(self, kind: int, number: int, body: bytes = b"", flags: int = 0) -> None:
@@ -194,7 +194,7 @@ class Connection:
     def release(self, number: int) -> None:
         """Queues a RELEASE, to be batched into one frame with later releases."""
         self._released.append(number)
-        if not self._is_woken and not self._polls_releases:
+        if not self._polls_releases:
             self.wake()
 
     def send(self, frame: bytes, descriptor: int = -1) -> None:
@@ -207,16 +207,18 @@ class Connection:
         self._queue.append((frame, descriptor))
         self.wake()
         while self._queued_bytes > _QUEUED_MAX and not self._is_over:
-            self._queue_drained.clear()
-            self.wake()
-            self._queue_drained.wait()
+            self._wait_for_writer()
 
     def wait_until_written(self) -> None:
         """Waits until the writer thread has written the queue."""
-        while (self._queue or self._writing.locked()) and not self._is_over:
-            self._queue_drained.clear()
-            self.wake()
-            self._queue_drained.wait(_RELEASE_INTERVAL)
+        while (self._queue or self._released or self._writing.locked()) and not self._is_over:
+            self._wait_for_writer()
+
+    def _wait_for_writer(self) -> None:
+        """Waits a moment, or until the writer thread has written the queue. Ctrl-C could leave an event locked."""
+        self.wake()
+        with contextlib.suppress(queue.Empty):
+            self._drained.get(timeout=_RELEASE_INTERVAL)
 
     def _try_to_write(self, frame: bytes) -> bool:
         """Writes a small frame on this thread, unless it would wait or overtake others."""
@@ -243,16 +245,14 @@ class Connection:
         try:
             while self._wait_for_frames():
                 self._polls_releases = bool(self._released)
-                # Whoever queues a frame from now on wakes this thread again.
-                self._is_woken = False
                 self.flush()
-                self._queue_drained.set()
+                if self._drained.empty():
+                    self._drained.put(True)
         except OSError:
             # The reader sees the error too, and reports it.
             self._queue.clear()
         finally:
             self._is_over = True
-            self._queue_drained.set()
 
     def write(self, frame: bytes, descriptor: int) -> None:
         """Writes an encoded frame on this thread, after any queued frames."""

@@ -260,6 +260,7 @@ def take_partitions(client: ClientBase, query: Task, by: Sequence[str] = (), cou
             raise
 
     tasks = [session.new_task((name, index)) for index in range(count or request_partitions([])["count"])]
+    session.scopes.own(tasks)
     schema = load_table(bytes(request_partitions(tasks)["schema"])).schema
     for task in tasks:
         session.name(task.key, task)

@@ -35,6 +35,12 @@ def raised_frame(number: int, error: BaseException, name: str = "a call", resche
     return wire.HEADER.pack(len(body), wire.RAISED, 0, 0, number) + body
 
 
+def unneeded_frame(number: int) -> bytes:
+    """The RAISED frame of a task that has stopped between two calls. That is no failure, and nobody reads it."""
+    body = struct.pack("<I", 0)
+    return wire.HEADER.pack(len(body), wire.RAISED, 0, 0, number) + body
+
+
 def reschedule_request(error: BaseException, call: Received) -> bytes:
     """For `Reschedule`, what tells `crates/pyhost/src/reschedule.rs` where the task may run. Otherwise empty."""
     # The task may have raised the class of the real `distributed`.

@@ -22,7 +22,7 @@ from typing import Any, Final, TypeAlias
 
 from starling._protocol import call_format, main_thread, wire
 from starling._protocol.wire import Connection
-from starling._worker import stack_history
+from starling._worker import stack_history, unneeded_tasks
 
 _SAMPLE_INTERVAL_SECONDS: Final = 0.01
 """The time between two samples in seconds."""
@@ -33,26 +33,33 @@ _STACKS_MAX: Final = 10_000
 
 RunningFunctions: TypeAlias = Mapping[int, Callable[..., Any]]
 """The function of each running task, by thread id."""
+RunningTasks: TypeAlias = Mapping[int, int]
+"""The number of each running task of a slot, by thread id."""
 Stacks: TypeAlias = Counter[tuple[str, tuple[str, ...]]]
 """Sample counts by task function and stack, outermost frame first."""
 
 
-def start(requests: socket.socket, functions: RunningFunctions, thread: int | None = None) -> None:
+def start(requests: socket.socket, functions: RunningFunctions, tasks: RunningTasks, thread: int | None = None) -> None:
     """Starts a thread that serves profile requests from this socket, for all tasks or only the one on `thread`."""
     requests.setblocking(True)
-    arguments = (requests, functions, thread)
+    arguments = (requests, functions, tasks, thread)
     threading.Thread(target=_serve_requests, args=arguments, name="starling-profile", daemon=True).start()
 
 
-def _serve_requests(requests: socket.socket, functions: RunningFunctions, thread: int | None) -> None:
+def _serve_requests(
+    requests: socket.socket, functions: RunningFunctions, tasks: RunningTasks, thread: int | None
+) -> None:
     # A new thread may get the id of an earlier one.
     connection, started = Connection(requests), time.time()
     # The socket fails only when the slot has ended.
     with requests, contextlib.suppress(OSError):
         while frames := connection.receive():
             for frame in frames:
-                if frame.kind == wire.ASK:
-                    answer: Any = stack_history.answer(json.loads(frame.body), thread, started)
+                query = json.loads(frame.body) if frame.kind == wire.ASK else None
+                if query is not None and query["subject"] == "unneeded":
+                    answer: Any = unneeded_tasks.stop_after_call(tasks, query["task"])
+                elif query is not None:
+                    answer = stack_history.answer(query, thread, started)
                 else:
                     (milliseconds,) = struct.unpack("<I", frame.body)
                     answer = _encode_stacks(sample(functions, milliseconds / 1000, thread))

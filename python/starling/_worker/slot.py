@@ -38,6 +38,7 @@ from starling._protocol import (
     main_thread,
     pinned_results,
     task_keys,
+    unneeded,
     wire,
 )
 from starling._protocol.read_only import ReadOnly
@@ -56,7 +57,7 @@ from starling._worker import (
 from starling._worker.actor_host import ActorHost
 from starling._worker.call_threads import CallThreads
 from starling._worker.events import notify_sender, send_patch_warnings, to_node
-from starling._worker.failures import raised_frame, reschedule_request
+from starling._worker.failures import raised_frame, reschedule_request, unneeded_frame
 from starling._worker.prefetch import PrefetchBuffer, ReceivedCall
 from starling._worker.shared_arrays import shared_arrays
 from starling._worker.store_waits import raster_options
@@ -195,7 +196,7 @@ class Slot:
             lifeline.hold(frame.descriptor)
         elif frame.kind == wire.PROFILE:
             self._profiles = socket.socket(fileno=frame.descriptor)
-            profiler.start(self._profiles, functions_by_thread)
+            profiler.start(self._profiles, functions_by_thread, self._running)
         elif frame.kind == wire.EVENTS:
             to_node.open(frame.descriptor)
         elif frame.kind == wire.ALLOCATOR:
@@ -272,6 +273,8 @@ class Slot:
                 with plugin_host.observed(key):
                     return _run(number, call, inputs, thread, recording)
             return _run(number, call, inputs, thread, recording)
+        except unneeded.TaskUnneeded:
+            return unneeded_frame(number), -1
         except BaseException as error:
             job_signals.end_process_if_received()
             if thread in self._uses:
@@ -286,6 +289,8 @@ class Slot:
             if patching.unsent_warnings:
                 send_patch_warnings()
             del self._running[thread], functions_by_thread[thread], task_keys.calls_by_thread[thread]
+            if unneeded.tasks:
+                unneeded.tasks.pop(thread, None)
             if self._uses:
                 for use in reversed(self._uses.pop(thread, ())):
                     use.close()
@@ -412,6 +417,7 @@ class Slot:
         """From now on a thread reads the connection, so that tasks can begin while others wait. Needs the lock."""
         if self._session is None:
             session = self._session = Session(self._connection, self._hello.get("first_number", 1))
+            session.finishing.is_supported = "finishes_calls" in self._hello
             session.code.is_in_task = True
             session.before_waiting = self._report_blocked
             self._threads = CallThreads(self._run_and_report)
@@ -502,6 +508,8 @@ def _run(
     if full_collections.deferred_until:
         full_collections.resume_if_due()
     functions_by_thread[thread] = function
+    if unneeded.tasks:
+        unneeded.check()
     try:
         result = main_thread.routed(function)(*args, **kwargs)
         if type(result) is types.CoroutineType:

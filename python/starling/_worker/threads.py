@@ -268,7 +268,8 @@ class ThreadSlot(slot.Slot):
             self.worker = self._thread_worker.info
             thread_context.worker.set(self._thread_worker)
         elif frame.kind == wire.PROFILE:
-            profiler.start(socket.socket(fileno=frame.descriptor), functions_by_thread, threading.get_ident())
+            requests = socket.socket(fileno=frame.descriptor)
+            profiler.start(requests, functions_by_thread, self._running, threading.get_ident())
         elif frame.kind == wire.EVENTS:
             self._thread_worker.start(frame.descriptor)
             self._connection.put(wire.HELLO, 0, slot.hello().encode())

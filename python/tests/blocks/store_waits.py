@@ -36,6 +36,7 @@ from block_runs import ANY_SIZE
 from careless_functions import ReusingSource
 from dask._task_spec import Task
 from dask.dataframe.io.csv import _write_csv
+from interrupts import interrupted_when
 from slow_store import CREDENTIAL, SlowStore, s3_options
 from waiting import until
 
@@ -530,6 +531,23 @@ def test_the_dashboard_shows_the_wait_and_a_cancelled_job_sends_no_more(client, 
     until(lambda: store.in_flight == 0)
     assert len(store.requests) == 2
     assert not (store.folder / "ran").exists()
+
+
+def test_a_task_that_has_read_ahead_begins_no_call_after_an_interrupt(client, store):
+    folder = store.folder
+    result = through(lambda block: (folder / "ran").touch(), open_array(store))
+    released = threading.Event()
+    store.intercept = lambda request: not released.wait()
+    try:
+        with interrupted_when(lambda: store.in_flight == 2), dask.annotate(speculative=False):
+            result.compute()
+        # This returns once the workers have told their processes.
+        client._session.finishing.exist()
+    finally:
+        released.set()
+    client._session.finishing.wait_for(lambda _: True)
+    client.submit(abs, -1, pure=False, priority=-1).result()
+    assert not (folder / "ran").exists()
 
 
 def test_cancelling_a_task_that_is_stuck_repeats_no_neighbour(client, store):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,7 @@ pytestmark = pytest.mark.slow
 def test_a_kernel_goes_on_after_an_error_and_an_interrupt(tmp_path: Path) -> None:
     with jupyter_kernel(tmp_path) as kernel:
         kernel.value_of("""
-            import pathlib, time
+            import dask, pathlib, time
             from starling import Client
 
             client = Client(n_workers=1, threads_per_worker=1, dashboard_address=None)
@@ -23,10 +24,12 @@ def test_a_kernel_goes_on_after_an_error_and_an_interrupt(tmp_path: Path) -> Non
             def share(total, people):
                 return total / people
 
-            def hold():
-                pathlib.Path("begun").touch()
-                while not pathlib.Path("may-end").exists():
-                    time.sleep(0.01)
+            def export(day):
+                with open(f"{day}.txt", "w", buffering=1) as file:
+                    print("first line", file=file)
+                    while not pathlib.Path("may-end").exists():
+                        time.sleep(0.01)
+                    print("last line", file=file)
         """)
 
         failed = kernel.run("client.submit(share, 6, 0).result()")
@@ -34,11 +37,15 @@ def test_a_kernel_goes_on_after_an_error_and_an_interrupt(tmp_path: Path) -> Non
         assert "in share" in failed.traceback
         assert "-> 7     return total / people" in failed.traceback
 
-        interrupted = kernel.start("client.submit(hold).result()")
-        until((tmp_path / "begun").exists)
+        interrupted = kernel.start("dask.compute([dask.delayed(export)(day) for day in range(10)])")
+        until(lambda: list(tmp_path.glob("*.txt")))
         kernel.interrupt()
         assert kernel.finish(interrupted).error == "KeyboardInterrupt"
+        # A cancelled call would be killed within this time.
+        time.sleep(1)
         (tmp_path / "may-end").touch()
 
-        assert kernel.value_of("client.submit(share, 6, 2).result()") == "3.0"
+        # Any export that was still wanted would run before this task.
+        assert kernel.value_of("client.submit(share, 6, 2, priority=-1).result()") == "3.0"
+        assert [path.read_text() for path in tmp_path.glob("*.txt")] == ["first line\nlast line\n"]
         kernel.value_of("client.close()")

@@ -123,4 +123,5 @@ def test_a_failure_stops_the_rest_of_a_graph(client: Client) -> None:
     with pytest.raises(ZeroDivisionError) as raised:
         client.get({"x": (divmod, 1, 0), "y": (Event.wait, Event())}, ["x", "y"])
     until(lambda: not any(client.processing().values()))
+    client.stop_unneeded_calls()
     assert raised.tb is not None

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from starling._client.methods.results import ResultMethods
 from starling._core import event_loop
+from starling._core.scopes import Scope
 from starling._core.task import Task
 from starling._protocol.call_format import StandIn
 
@@ -82,8 +83,9 @@ class CollectionMethods(ResultMethods):
         """
         from starling import dask
 
-        futures = dask.compute(cast("Client", self), collections, optimize_graph, **options)
-        return self.gather(futures) if sync else futures
+        with Scope(self._session):
+            futures = dask.compute(cast("Client", self), collections, optimize_graph, **options)
+            return self.gather(futures) if sync else futures
 
     def persist(self, collections: Any, optimize_graph: bool = True, **options: Any) -> Any:
         """Computes Dask collections, and returns equivalent collections whose partitions stay on the workers.

@@ -63,7 +63,11 @@ class ResultMethods(ClientBase):
             raise ValueError(f"errors is {errors!r}: give 'raise' or 'skip'")
         if self.asynchronous if asynchronous is None else asynchronous:
             return gathering.gather_async(futures, skip_errors=errors == "skip")
-        gathered = gathering.gather(futures, skip_errors=errors == "skip")
+        try:
+            gathered = gathering.gather(futures, skip_errors=errors == "skip")
+        finally:
+            # A traceback that is kept must not keep them.
+            del futures
         if isinstance(gathered, Failure):
             # Raised here, so that the traceback is short.
             raise gathered.exception()
@@ -97,6 +101,19 @@ class ResultMethods(ClientBase):
         'cancelled'
         """
         self._session.cancel([future._task for future in futures_of(futures)])
+
+    @event_loop.awaitable
+    def stop_unneeded_calls(self) -> None:
+        """Kills the calls that are still finishing after an error or an interrupt. All results and futures stay.
+
+        Such a call belongs to a task that nothing needs any longer. It is left to finish, since it may be writing a
+        file, and that file stays half written if you stop it. With `processes=False` it cannot be stopped.
+
+        Examples
+        --------
+        >>> client.stop_unneeded_calls()
+        """
+        self._session.finishing.stop()
 
     @event_loop.awaitable_eagerly
     def retry(self, futures: Any, asynchronous: bool | None = None) -> None:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import functools
 import itertools
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling._client import foreign_futures
 from starling._core import open_clients
 from starling._core.client_base import ClientBase
 from starling._core.garbage_collection import paused_gc
+from starling._core.scopes import Scope
 from starling._core.task_options import _options, _timeout_ms, pop_cores, with_cores, with_speculation
 from starling._protocol import call_format, serialization, wire
 from starling._protocol.call_bundles import function_pickle
@@ -27,6 +29,9 @@ _SHARED_FUNCTION_BYTES_MIN: Final = 1024
 """The pickle size from which `map` sends its function once, rather than with every call."""
 _SHARED_FUNCTION_CALLS_MIN: Final = 32
 """The number of calls from which that is worth an extra task. A smaller function is compressed instead."""
+_CALLS_AHEAD_MAX: Final = 1000
+_BYTES_AHEAD_MAX: Final = 64_000_000
+"""`map` pickles so many calls or bytes before it sends any. So usually none runs if one cannot be pickled."""
 
 
 class SubmitMethods(ClientBase):
@@ -122,12 +127,15 @@ class SubmitMethods(ClientBase):
         pure: bool,
         options: bytes,
         resumable: ResumableCalls | None = None,
+        arguments: call_format.PickledCall | None = None,
     ) -> Future:
+        """`arguments` is the pickle of `args` and `kwargs`, if the caller has it already."""
         session = self._session
         session.check()
         if list in map(type, args):
             args = tuple(map(_compact_futures, args))
-        arguments = call_format.pickle_arguments(args, kwargs, (), function.original)
+        if arguments is None:
+            arguments = call_format.pickle_arguments(args, kwargs, (), function.original)
         for dependency in arguments[1]:
             if dependency._session is not session:
                 arguments = arguments[0], foreign_futures.adopt(self, arguments[1])
@@ -178,6 +186,9 @@ class SubmitMethods(ClientBase):
     ) -> list[Future]:
         """Runs `func` on each item, and returns the futures in the order of the items.
 
+        If it raises an error or is interrupted, none of its calls begins afterwards. It sends no call before it has
+        pickled the first thousand, or 64 MB of them.
+
         Parameters
         ----------
         func
@@ -212,51 +223,79 @@ class SubmitMethods(ClientBase):
             keys = list(key)
             if len(keys) != len(calls):
                 raise ValueError(f"there are {len(keys)} keys for {len(calls)} calls: give one key for each call")
-        if actor or actors:
-            return [
-                submit_actor(self, func, args, kwargs, options, actor_key)
-                for args, actor_key in zip(calls, keys, strict=True)
-            ]
-        options = with_speculation(options, function.name)
-        resumable = self._journal().plan_calls(func, function, kwargs, pure)
-        if _should_share(func, function, len(calls)):
-            self._share_function(function, options_of("function"))
-        elif len(calls) >= _SHARED_FUNCTION_CALLS_MIN:
-            function.compress()
-        if kwargs and calls:
-            share = functools.partial(self._share_argument, len(calls), pure, options_of("argument"))
-            kwargs = {name: share(value) for name, value in kwargs.items()}
-        has_keys = key is not None and not isinstance(key, str)
+        with Scope(self._session):
+            if actor or actors:
+                return [
+                    submit_actor(self, func, args, kwargs, options, actor_key)
+                    for args, actor_key in zip(calls, keys, strict=True)
+                ]
+            options = with_speculation(options, function.name)
+            resumable = self._journal().plan_calls(func, function, kwargs, pure)
+            if _should_share(func, function, len(calls)):
+                self._share_function(function, options_of("function"))
+            elif len(calls) >= _SHARED_FUNCTION_CALLS_MIN:
+                function.compress()
+            if kwargs and calls:
+                share = functools.partial(self._share_argument, len(calls), pure, options_of("argument"))
+                kwargs = {name: share(value) for name, value in kwargs.items()}
+            return self._submit_calls(function, calls, kwargs, keys, pure, options, resumable)
+
+    def _submit_calls(
+        self,
+        function: call_format.PickledFunction,
+        calls: list[Any],
+        kwargs: Any,
+        keys: list[Any],
+        pure: bool,
+        options: bytes,
+        resumable: ResumableCalls | None,
+    ) -> list[Future]:
+        has_keys = keys.count(None) < len(keys)
         with paused_gc():
-            futures = [] if has_keys else self._submit_plain(function, calls, kwargs, pure, options, resumable)
+            batches = iter(()) if has_keys else self._plain_batches(function, calls, kwargs)
+            ahead = _pickle_ahead(function, batches, calls, kwargs)
+            batches = itertools.chain(ahead.batches, batches)
+            futures = self._submit_plain(function, calls, batches, pure, options, resumable) if ahead.batches else []
         # One transfer for all calls is much faster than one for each.
         foreign_futures.adopt(self, [it._task for args in calls[len(futures) :] for it in args if type(it) is Future])
         for index in range(len(futures), len(calls)):
-            futures.append(self._submit(function, calls[index], kwargs, keys[index], pure, options, resumable))
+            pickled = ahead.others.popleft() if ahead.others else None
+            futures.append(self._submit(function, calls[index], kwargs, keys[index], pure, options, resumable, pickled))
         return futures
+
+    def _plain_batches(
+        self, function: call_format.PickledFunction, calls: list[Any], kwargs: Any
+    ) -> Iterator[list[bytes]]:
+        """The pickled arguments of the leading calls, while they are plain data."""
+        session = self._session
+        session.check()
+        (head,), _ = function.call(([b""], []))
+        # Only single calls can wait for an unneeded one with their key.
+        if len(head) >= _SHARED_FUNCTION_BYTES_MIN or session.finishing.exist():
+            return
+        needs_code = session.code.is_needed()
+        for pickles in serialization.dumps_plain(zip(calls, itertools.repeat(kwargs))):
+            if needs_code and session.code.may_refer(pickles):
+                return
+            yield pickles
 
     def _submit_plain(
         self,
         function: call_format.PickledFunction,
         calls: list[Any],
-        kwargs: Any,
+        batches: Iterable[list[bytes]],
         pure: bool,
         options: bytes,
         resumable: ResumableCalls | None,
     ) -> list[Future]:
-        """Fast path, three times as fast: submits the leading calls in bulk, while their arguments are plain data."""
+        """Fast path, three times as fast: submits the leading calls in bulk."""
         session = self._session
-        session.check()
         (head,), inputs = function.call(([b""], []))
         futures: list[Future] = []
-        if len(head) >= _SHARED_FUNCTION_BYTES_MIN:
-            return futures
-        if needs_code := session.code.is_needed():
+        if session.code.is_needed():
             (head,), inputs = session.code.attach(session, ([head], inputs))
         submit = functools.partial(session.submit_all, head, inputs, options)
-        for pickles in serialization.dumps_plain(zip(calls, itertools.repeat(kwargs))):
-            if needs_code and session.code.may_refer(pickles):
-                break
+        for pickles in batches:
             if resumable is not None:
                 args_of = dict(zip(pickles, calls[len(futures) : len(futures) + len(pickles)], strict=True))
                 submit = functools.partial(resumable.submit_all, head, inputs, options, args_of)
@@ -306,6 +345,32 @@ class SubmitMethods(ClientBase):
         key = f"function-{function.name}"
         function.holder = self._session.submit(key, call, options, is_silent=True, is_listed=False)
         function.holder.code = self._session.code.holder_for(self._session, [function_pickle(function.head)])
+
+
+class _PickledAhead(NamedTuple):
+    """The arguments of the first calls of a `map`."""
+
+    batches: list[list[bytes]]
+    others: deque[call_format.PickledCall]
+    """Those that follow the last plain ones."""
+
+
+def _pickle_ahead(
+    function: call_format.PickledFunction, batches: Iterator[list[bytes]], calls: list[Any], kwargs: Any
+) -> _PickledAhead:
+    ahead = _PickledAhead([], deque())
+    count = nbytes = 0
+    while count < _CALLS_AHEAD_MAX and (pickles := next(batches, None)):
+        ahead.batches.append(pickles)
+        count += len(pickles)
+        nbytes += wire.nbytes(pickles)
+    for args in calls[count:_CALLS_AHEAD_MAX]:
+        if nbytes >= _BYTES_AHEAD_MAX:
+            break
+        compact_args = tuple(map(_compact_futures, args))
+        ahead.others.append(call_format.pickle_arguments(compact_args, kwargs, (), function.original))
+        nbytes += wire.nbytes(ahead.others[-1][0])
+    return ahead
 
 
 def _should_share(func: Callable[..., Any], function: call_format.PickledFunction, call_count: int) -> bool:

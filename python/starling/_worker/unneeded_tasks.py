@@ -1,0 +1,122 @@
+"""Handles the notice that a running task has become unneeded, which `crates/pyhost/src/finishing.rs` sends.
+
+The task begins no further call. The answer says what it is calling now, and whether the node may kill it for that. All
+of this runs on another thread and reads the task's stack, so a task that stays needed pays nothing.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from types import FrameType
+from typing import Any, Final
+
+from starling._core.task_context import functions_by_thread
+from starling._dask_compat import running_nodes
+from starling._protocol import call_format, main_thread, task_keys, unneeded
+
+_DASKS_PACKAGES: Final = ("dask", "starling", "toolz", "cytoolz", "contextlib")
+_KNOWN_PACKAGES: Final = (*_DASKS_PACKAGES, "flox", "numbagg", "numpy", "pandas", "pyarrow", "scipy", "xarray")
+"""A call of any other package finishes, which is decided without importing the records of functions."""
+
+
+def stop_after_call(running: Mapping[int, int], number: int) -> dict[str, Any] | None:
+    """Describes the current call of the task with this number. `None` if that is not among the `running` tasks."""
+    thread = next((thread for thread, task in dict(running).items() if task == number), 0)
+    entry, function = task_keys.calls_by_thread.get(thread), functions_by_thread.get(thread)
+    key, step_key = task_keys.running_keys(thread)
+    if entry is None or function is None or running.get(thread) != number:
+        return None
+    description = {
+        "function": call_format.name_of(function),
+        "keys": [task_keys.key_text(key), task_keys.key_text(step_key)],
+        "has_resources": b'"resources":' in task_keys.key_and_options(entry[0])[1],
+        "is_harmless_to_stop": False,
+    }
+    # A set-up call has no key. Later tasks of the process rely on it.
+    if key is None:
+        return description
+    unneeded.tasks[thread] = entry
+    frames = _stack_of(thread)
+    if running.get(thread) != number:
+        return None
+    # If the stack cannot be examined, the call finishes.
+    with contextlib.suppress(Exception):
+        operands = _guard_next_calls(frames)
+        description["function"] = _name_of_call(frames, operands) or description["function"]
+        description["is_harmless_to_stop"] = _only_computes_or_reads(frames, operands)
+    return description
+
+
+def _stack_of(thread: int) -> list[FrameType]:
+    """Outermost first. The frames of a call that has borrowed the main thread follow those of the task's own."""
+    innermost = sys._current_frames()
+    frames: list[FrameType] = []
+    for each in dict.fromkeys([thread, main_thread.executing_thread(thread)]):
+        frames += reversed(list(_frames_of_task(innermost.get(each))))
+    return frames
+
+
+def _frames_of_task(frame: FrameType | None) -> Iterator[FrameType]:
+    # A thread that has borrowed the main thread waits within the module that lends it.
+    while frame is not None and unneeded.module_of(frame).endswith(".lending") and frame.f_code.co_name == "_call":
+        frame = frame.f_back
+    return unneeded.frames_within_slot(frame)
+
+
+def _guard_next_calls(frames: list[FrameType]) -> list[object]:
+    """Puts a check before each call that Dask's nodes have still to make. Returns the functions and operands of the
+    innermost program or node, among which the current call is."""
+    operands: list[object] = []
+    is_within_node = False
+    for frame in frames:
+        if not unneeded.is_runner(frame):
+            break
+        variables = frame.f_locals
+        if (node := running_nodes.node_of(frame)) is not None:
+            if not is_within_node:
+                operands = [*running_nodes.wrap_functions(node, _checked), running_nodes.inputs_of(frame)]
+            is_within_node = True
+        elif "registers" in variables:
+            operands, is_within_node = list(variables["registers"]), False
+        elif frame is frames[0] and "args" in variables:
+            operands = [variables["function"], variables["args"], variables["kwargs"]]
+    return operands
+
+
+def _checked(function: Callable[..., Any]) -> Callable[..., Any]:
+    return functools.partial(_call_if_needed, function)
+
+
+def _call_if_needed(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    unneeded.check()
+    return function(*args, **kwargs)
+
+
+def _package_of(frame: FrameType) -> str:
+    return unneeded.module_of(frame).partition(".")[0]
+
+
+def _name_of_call(frames: list[FrameType], operands: list[object]) -> str | None:
+    for frame in frames:
+        if _package_of(frame) not in _DASKS_PACKAGES:
+            return frame.f_code.co_name
+    # A function that is written in C has no frame.
+    return next((call_format.name_of(value) for value in operands if callable(value)), None)
+
+
+def _only_computes_or_reads(frames: list[FrameType], operands: list[object]) -> bool:
+    packages = (_package_of(frame) for frame in frames if _package_of(frame) not in _DASKS_PACKAGES)
+    if not operands or next(packages, "dask") not in _KNOWN_PACKAGES:
+        return False
+    # Plain futures are spared the import of both.
+    if "dask" not in sys.modules and "numpy" not in sys.modules:
+        return False
+    # This registers the records of arrays.
+    import starling._blocks.passes  # noqa: F401
+    from starling._dask_compat.known_functions import Access
+    from starling._dask_compat.task_access import AccessFinder
+
+    return AccessFinder().of_value(operands) <= Access.READS
