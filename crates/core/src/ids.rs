@@ -27,6 +27,18 @@ impl NodeId {
     pub fn hex(&self) -> String {
         self.0.iter().fold(String::with_capacity(64), |text, byte| text + &format!("{byte:02x}"))
     }
+
+    /// True if a user may mean a prefix of an id by this string. A number of fewer than 8 digits is only a name, since
+    /// clusters number their workers, and an absent worker's number must not select another worker.
+    pub fn may_be_prefix(name: &str) -> bool {
+        const NUMBER_DIGITS_MAX: usize = 7;
+        name.len() > NUMBER_DIGITS_MAX || !name.bytes().all(|byte| byte.is_ascii_digit())
+    }
+
+    /// True if this string selects the node as a [prefix](NodeId::may_be_prefix) of its id.
+    pub fn has_prefix(&self, name: &str) -> bool {
+        NodeId::may_be_prefix(name) && self.hex().starts_with(name)
+    }
 }
 
 impl fmt::Display for NodeId {

@@ -339,7 +339,7 @@ async fn targets(
 
 /// The worker with this name, or whose node's id begins with it.
 fn find_worker(names: &BTreeMap<NodeId, String>, selector: &str) -> Result<NodeId, FilesError> {
-    let is_match = |(node, name): &(&NodeId, &String)| *name == selector || node.hex().starts_with(selector);
+    let is_match = |(node, name): &(&NodeId, &String)| *name == selector || node.has_prefix(selector);
     let describe =
         |nodes: &[NodeId]| nodes.iter().map(|node| format!("{} ({node})", names[node])).collect::<Vec<_>>().join(", ");
     let matches: Vec<NodeId> = names.iter().filter(is_match).map(|(&node, _)| node).collect();

@@ -15,6 +15,8 @@ DEFAULT_PORT: Final = 8786
 worker_name_lookups: Final[dict[str, Callable[[str], str | None]]] = {}
 """For each takeover of this process, a function from the address of Dask's worker to the name of its node."""
 
+_NUMBER_DIGITS_MAX: Final = 7
+"""A longer number may be the prefix of a node's id."""
 _LOCATION: Final = r"(?:\[(?P<ipv6>[^]]+)\]|(?P<host>[^:/[\]]*))(?::(?P<port>\d+))?(?:/.*)?"
 
 
@@ -140,7 +142,11 @@ def to_worker_name(name: str) -> str:
 def is_named(worker: Mapping[str, Any], name: str) -> bool:
     """True if `name` is the worker's address, name, host, IP address, `HOST:PORT`, or a prefix of its id."""
     location, _, short_id = parse_address(name)[1].partition("/")
-    if name in (worker["name"], worker["host"]) or worker["id"].startswith(name):
+    if name in (worker["name"], worker["host"]):
+        return True
+    # Clusters number their workers, and an absent worker's number must not select another worker.
+    is_number = name.isdigit() and len(name) <= _NUMBER_DIGITS_MAX
+    if not is_number and worker["id"].startswith(name):
         return True
     if short_id:
         return name.startswith("tcp://") and bool(worker["id"].startswith(short_id))
@@ -152,7 +158,7 @@ def select(workers: list[dict[str, Any]], names: str | Iterable[str] | None) -> 
     wanted = [names] if isinstance(names, str) else list(names or ())
     ids: set[str] = set()
     for name in map(to_worker_name, wanted):
-        # A name such as "0" may also be a prefix of another worker's id.
+        # A name such as "a" may also be a prefix of another worker's id.
         exact = [worker for worker in workers if name in (worker["name"], worker["host"])]
         ids.update(worker["id"] for worker in exact or workers if is_named(worker, name))
     return [worker for worker in workers if not wanted or worker["id"] in ids]

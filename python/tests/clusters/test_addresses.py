@@ -100,6 +100,12 @@ def test_the_clients_of_tasks_have_keys_of_their_own(client: Client) -> None:
     assert client.submit(nested, client.scheduler.address).result(TIMEOUT_SECONDS) == ([0, 1, 0, 1], "x")
 
 
+def test_a_short_number_is_only_a_name() -> None:
+    workers = [{"name": "0", "host": "vm", "id": "2468135790ab", "address": "tcp://vm:1/2468135790ab"}]
+    assert address_forms.select(workers, "2") == address_forms.select(workers, "2468135") == []
+    assert address_forms.select(workers, "0") == address_forms.select(workers, "24681357") == workers
+
+
 def test_a_name_takes_precedence_over_an_id_prefix() -> None:
     ids = {"a": "bc6b", "b": "9f1e"}
     workers = [{"name": name, "host": "vm", "id": it, "address": f"tcp://vm:1/{it}"} for name, it in ids.items()]

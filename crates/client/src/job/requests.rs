@@ -205,8 +205,8 @@ fn find_workers(workers: &BTreeMap<WorkerId, WorkerInfo>, names: &[String]) -> R
     let mut found = Vec::new();
     for name in names {
         let mut matching: Vec<_> = workers.iter().filter(|(_, info)| info.name == *name).collect();
-        if matching.is_empty() && !name.is_empty() {
-            matching = workers.iter().filter(|(_, info)| info.node.hex().starts_with(name)).collect();
+        if matching.is_empty() {
+            matching = workers.iter().filter(|(_, info)| info.node.has_prefix(name)).collect();
         }
         match matching.as_slice() {
             [(worker, _)] if found.contains(*worker) => {}
@@ -260,6 +260,17 @@ mod tests {
         assert_eq!(find(&["ac00", "b"]), [WorkerId(1)]);
         assert_eq!(find(&[&workers[&WorkerId(0)].node.hex()]), [WorkerId(0)]);
         assert_eq!(find(&[]), []);
+    }
+
+    #[test]
+    fn a_short_number_is_only_a_name() {
+        let workers = workers(&[("0", 0x21), ("1", 0xff)]);
+        let find = |query: &str| find_workers(&workers, &names(&[query]));
+        for absent in ["2", "2100000"] {
+            assert!(matches!(find(absent), Err(ClientError::NoSuchWorker { .. })), "{absent}");
+        }
+        assert_eq!(find("1").unwrap(), [WorkerId(1)]);
+        assert_eq!(find("21000000").unwrap(), [WorkerId(0)]);
     }
 
     #[test]

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::ids::WorkerId;
+use crate::ids::{NodeId, WorkerId};
 use crate::spec::{NAME_BYTES_MAX, REQUIREMENTS_MAX, Requirements};
 use crate::wire::WorkerInfo;
 
@@ -220,7 +220,9 @@ impl ClassTable {
         let (requirements, avoided) = &key;
         let is_worker_name =
             |name: &str| rules.prefers_exact_names && pool.iter().any(|(_, worker)| has_name(&worker.info, name));
-        let id_prefixes = requirements.workers.iter().filter(|name| !name.is_empty() && !is_worker_name(name));
+        let may_be_prefix =
+            |name: &str| if rules.takes_numbers_as_names { NodeId::may_be_prefix(name) } else { !name.is_empty() };
+        let id_prefixes = requirements.workers.iter().filter(|name| may_be_prefix(name) && !is_worker_name(name));
         let mut class = Class {
             requirements: Arc::clone(requirements),
             slots: requirements.slots(),

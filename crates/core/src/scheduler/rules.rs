@@ -27,6 +27,8 @@ pub(super) struct Rules {
     pub(super) retries_elsewhere: bool,
     /// True if placement ignores a small input that very many workers hold.
     pub(super) ignores_widespread_inputs: bool,
+    /// True if a short number in a worker restriction is only a name, and never a prefix of an id.
+    pub(super) takes_numbers_as_names: bool,
 }
 
 impl Rules {
@@ -43,6 +45,7 @@ impl Rules {
             prefers_exact_names: version >= 10,
             retries_elsewhere: version >= 11,
             ignores_widespread_inputs: version >= 11,
+            takes_numbers_as_names: version >= 14,
         }
     }
 }

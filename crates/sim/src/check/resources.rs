@@ -57,7 +57,6 @@ pub(crate) fn check_assignment(
 }
 
 fn matches_worker_restriction(info: &WorkerInfo, requirements: &Requirements) -> bool {
-    let id = info.node.hex();
-    let is_match = |name: &String| *name == info.name || *name == info.host || id.starts_with(name.as_str());
+    let is_match = |name: &String| *name == info.name || *name == info.host || info.node.has_prefix(name);
     requirements.workers.iter().any(is_match)
 }

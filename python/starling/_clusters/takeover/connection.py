@@ -113,7 +113,8 @@ class Takeover:
 
     def _name_of_worker(self, address: str) -> str | None:
         name = self._status.worker_names.get(address)
-        # Until its node has joined, a name such as "2" would select the nodes whose ids begin with it.
+        # Until its node has joined, a name such as "2b" would select the nodes whose ids begin with it, and `run` would
+        # refuse a name such as "2".
         if name is not None and set(name) <= set(string.hexdigits):
             self._wait_for_node(name)
         return name

@@ -78,6 +78,26 @@ fn the_name_of_a_worker_is_not_a_prefix_of_another_ones_id() {
 }
 
 #[test]
+fn a_task_for_an_absent_workers_number_waits_for_that_worker() {
+    // The id of worker 1 begins with 0101.
+    let mut env = Env::new(&[1]);
+    env.submit(vec![restricted(0, &["0101"], false)]);
+    env.expect(&["c0 < accepted"]);
+    assert_eq!(env.state(0), TaskState::NoWorker);
+    let info = WorkerInfo { node: NodeId([0xff; 32]), name: "0101".to_owned(), nthreads: 1, ..WorkerInfo::default() };
+    env.event(Event::WorkerJoined { worker: WorkerId(2), info });
+    assert!(env.take().contains(&"w2 < compute 0#1".to_owned()));
+}
+
+#[test]
+fn a_recording_of_protocol_13_replays_with_numbers_as_prefixes() {
+    let mut env = Env::new(&[1]);
+    env.event(Event::OfProtocol(13));
+    env.submit(vec![restricted(0, &["0101"], false)]);
+    assert!(env.take().contains(&"w1 < compute 0#1".to_owned()));
+}
+
+#[test]
 fn other_workers_are_allowed_only_while_no_named_one_is_connected() {
     let mut env = Env::with(&[], |_| {});
     env.discarding_effects(|env| env.join_with(1, &[]));
