@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Signal, kill_process_group};
 use starling_core::allocation::Allocation;
-use starling_runtime::processes::tree_bytes;
+use starling_runtime::processes::{ForkBytes, ForkMeter};
 
 use crate::bundles::SentBundles;
 use crate::fork_server::SlotProcess;
@@ -57,6 +57,7 @@ pub(crate) struct Process {
     is_running_call: AtomicBool,
     pub(crate) setup: Arc<SetupProgress>,
     pub(crate) memory: ProcessMemory,
+    pub(crate) meter: ForkMeter,
     pub(crate) loans: Arc<Loans>,
     pub(crate) bundles: SentBundles,
     pub(crate) input_ids: InputIds,
@@ -126,6 +127,7 @@ impl Process {
             is_retired: AtomicBool::new(false),
             is_running_call: AtomicBool::new(false),
             memory: ProcessMemory::default(),
+            meter: ForkMeter::new(id),
             loans: Arc::default(),
             bundles: SentBundles::default(),
             input_ids: InputIds::default(),
@@ -173,9 +175,11 @@ impl Process {
         self.profiles.as_ref().map(Mutex::lock)
     }
 
-    /// Measures its memory in bytes, with that of its descendants and the segments that it has borrowed.
-    pub(crate) fn measure_bytes(&self) -> u64 {
-        tree_bytes(self.id) + self.loans.nbytes()
+    /// Measures its memory, with that of its descendants and the segments that it has borrowed.
+    pub(crate) fn measure_bytes(&self) -> ForkBytes {
+        let mut nbytes = self.meter.measure();
+        nbytes.own += self.loans.nbytes();
+        nbytes
     }
 
     pub(crate) fn is_thread(&self) -> bool {

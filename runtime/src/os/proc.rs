@@ -206,6 +206,20 @@ pub(crate) fn proportional_bytes(process: u32) -> Option<u64> {
     bytes_after(&read_text(format!("/proc/{process}/smaps_rollup"))?, "Pss_Anon:")
 }
 
+/// The anonymous bytes that a process shares with others since a fork. Linux walks all pages for this.
+pub(crate) fn shared_anonymous_bytes(process: u32) -> Option<u64> {
+    let rollup = read_text(format!("/proc/{process}/smaps_rollup"))?;
+    shared_anonymous_bytes_in(&rollup, ProcessStatus::of(process)?.shared_bytes()?)
+}
+
+/// No line has this figure, since `Shared_Dirty` includes shared memory and files. But the other processes' proportion
+/// of a shared page is between a half and all of it, which bounds the error.
+fn shared_anonymous_bytes_in(rollup: &str, shared_memory_bytes: u64) -> Option<u64> {
+    let others_bytes = bytes_after(rollup, "Anonymous:")?.saturating_sub(bytes_after(rollup, "Pss_Anon:")?);
+    let dirty_bytes = bytes_after(rollup, "Shared_Dirty:")?.saturating_sub(shared_memory_bytes);
+    Some(dirty_bytes.clamp(others_bytes, 2 * others_bytes))
+}
+
 /// The lines that describe each mapping of this process. They are streamed, so that reading does not grow the heap.
 pub fn own_smaps() -> Option<impl BufRead> {
     if is_portable() { None } else { File::open("/proc/self/smaps").map(BufReader::new).ok() }
@@ -259,6 +273,21 @@ mod tests {
     use rustix::process::{Resource, getrlimit};
 
     use super::*;
+
+    #[test]
+    fn only_pages_of_a_fork_count_as_shared_anonymous_bytes() {
+        let shared_kib = |anonymous: u64, proportional: u64, dirty: u64, shared_memory: u64| {
+            let rollup = format!("Pss_Anon: {proportional} kB\nShared_Dirty: {dirty} kB\nAnonymous: {anonymous} kB\n");
+            shared_anonymous_bytes_in(&rollup, shared_memory * 1024).unwrap() / 1024
+        };
+        // Four processes share 100 KiB, and this one has 20 of its own.
+        assert_eq!(shared_kib(120, 45, 100, 0), 100);
+        assert_eq!(shared_kib(120, 45, 600, 500), 100);
+        // Shared memory that no other process maps is not in `Shared_Dirty`.
+        assert_eq!(shared_kib(120, 45, 100, 500), 75);
+        // A process that is no fork writes to a mapped file, as others do.
+        assert_eq!(shared_kib(120, 120, 500, 0), 0);
+    }
 
     #[test]
     fn the_name_of_a_program_may_look_like_other_fields() {

@@ -3,6 +3,8 @@
 //!
 //! The metrics come from `/proc`. Other systems report RSS, which counts shared pages once per process.
 
+mod forks;
+
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::{Arc, LazyLock, Weak};
@@ -12,6 +14,8 @@ use parking_lot::Mutex;
 use rustix::process::{Pid, test_kill_process};
 use starling_core::ids::NodeId;
 
+#[doc(hidden)]
+pub use self::forks::{ForkBytes, ForkMeter};
 use crate::memory::distinct_resident_bytes;
 use crate::os::proc::{self, ProcessStat, ProcessStatus};
 use crate::os::{is_portable, usage};
@@ -89,6 +93,8 @@ struct UsageMeter {
     total_percent: f32,
     child_percents: BTreeMap<u32, f32>,
     list: ProcessList,
+    /// The memory meters of the attributed children.
+    children: BTreeMap<u32, ForkMeter>,
 }
 
 /// The CPU time of processes since their start.
@@ -115,6 +121,7 @@ impl UsageMeter {
             total_percent: 0.0,
             child_percents: BTreeMap::new(),
             list: ProcessList::default(),
+            children: BTreeMap::new(),
         }
     }
 
@@ -125,6 +132,7 @@ impl UsageMeter {
         if let Some(times) = times {
             self.add(Instant::now(), times);
         }
+        let attributed_bytes = self.attributed_bytes(node, &owners);
         let percent = |child: &u32| self.child_percents.get(child).copied().unwrap_or(0.0);
         let rest_percent = (self.total_percent - owners.keys().map(percent).sum::<f32>()).max(0.0);
         let Some(store) = self.workers.get(&node) else {
@@ -134,10 +142,23 @@ impl UsageMeter {
         let (all_outputs, count) = (self.workers.values().map(outputs).sum(), self.workers.len());
         let attributed = || owners.iter().filter(|(_, owner)| **owner == node).map(|(child, _)| child);
         ProcessUse {
-            memory_bytes: share_of(rest_bytes, outputs(store), all_outputs, count as u64)
-                + attributed().map(|child| tree_bytes(*child)).sum::<u64>(),
+            memory_bytes: share_of(rest_bytes, outputs(store), all_outputs, count as u64) + attributed_bytes,
             cpu_percent: rest_percent / count as f32 + attributed().map(percent).sum::<f32>(),
         }
+    }
+
+    /// The bytes of a node's children. Pages that they share with their fork server count only for the server.
+    fn attributed_bytes(&mut self, node: NodeId, owners: &BTreeMap<u32, NodeId>) -> u64 {
+        self.children.retain(|child, _| owners.contains_key(child));
+        let mut nbytes = 0;
+        for (child, _) in owners.iter().filter(|(_, owner)| **owner == node) {
+            let meter = self.children.entry(*child).or_insert_with(|| ForkMeter::new(*child));
+            if meter.stale_since().is_some() {
+                meter.refresh();
+            }
+            nbytes += meter.measure().own;
+        }
+        nbytes
     }
 
     /// The CPU times, and the memory of all processes that have no owner.

@@ -8,13 +8,15 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use starling_runtime::memory::WorkerUse;
 
-use super::{OverLimit, WorkerMemory};
+use super::{OverLimit, WorkerMemory, shared_bytes};
 use crate::pool::PythonHost;
 use crate::process::Process;
 
 /// The shortest and the longest time between two polls.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(150);
+/// The time after which a poll reads no more shared bytes, so that it notices growth as quickly as without them.
+const REFRESH_TIME_MAX: Duration = Duration::from_millis(2);
 /// The assumed maximum growth rate of a process, in bytes per microsecond.
 const GROWTH_BYTES_PER_US: u64 = 8_000;
 /// The maximum time that processes stay paused while spilling makes no progress.
@@ -87,10 +89,11 @@ impl WorkerGuard {
     fn check_memory(&mut self, host: &PythonHost) -> Duration {
         let memory = &self.memory;
         let processes = host.processes_within(memory);
+        refresh_shared_bytes(&processes);
         for process in &processes {
-            process.memory.nbytes.store(process.measure_bytes(), Ordering::Relaxed);
+            process.memory.record(process.measure_bytes());
         }
-        let nbytes = processes.iter().map(|process| process_bytes(process)).sum();
+        let nbytes = own_bytes(&processes) + shared_bytes(&processes);
         memory.nbytes.store(nbytes, Ordering::Relaxed);
         let usage = memory.worker.report(nbytes);
         let is_blamed = nbytes > memory.percent_of_limit(BLAMED_ABOVE_PERCENT);
@@ -116,16 +119,30 @@ impl WorkerGuard {
     }
 }
 
-fn process_bytes(process: &Process) -> u64 {
-    process.memory.nbytes.load(Ordering::Relaxed)
+/// Reads the shared bytes of the processes whose figures are the oldest, as far as the time of a poll allows.
+fn refresh_shared_bytes(processes: &[Arc<Process>]) {
+    let mut stale: Vec<(Instant, &Arc<Process>)> =
+        processes.iter().filter_map(|process| Some((process.meter.stale_since()?, process))).collect();
+    stale.sort_by_key(|(since, _)| *since);
+    let deadline = Instant::now() + REFRESH_TIME_MAX;
+    for (_, process) in stale {
+        process.meter.refresh();
+        if Instant::now() >= deadline {
+            break;
+        }
+    }
+}
+
+fn own_bytes(processes: &[Arc<Process>]) -> u64 {
+    processes.iter().map(|process| process.memory.own_bytes()).sum()
 }
 
 /// Retires the idle processes that have grown, and marks busy ones to be measured after their task.
 fn replace_grown_processes(memory: &WorkerMemory, processes: &[Arc<Process>], host: &PythonHost) {
-    for process in processes.iter().filter(|process| memory.has_grown(process, process_bytes(process))) {
+    for process in processes.iter().filter(|process| memory.has_grown(process, process.memory.total_bytes())) {
         if !host.is_idle(process) {
             process.memory.needs_measuring.store(true, Ordering::Relaxed);
-        } else if memory.has_grown(process, process.measure_bytes()) {
+        } else if memory.has_grown(process, process.measure_bytes().total()) {
             process.retire();
         }
     }
@@ -136,11 +153,11 @@ fn replace_grown_processes(memory: &WorkerMemory, processes: &[Arc<Process>], ho
 fn kill_victim(memory: &WorkerMemory, processes: &[Arc<Process>], usage: WorkerUse, host: &PythonHost) {
     let rank = |process: &&Arc<Process>| {
         let is_spare = host.is_idle(process) && process.results.is_empty();
-        (is_spare, !process.memory.is_protected.load(Ordering::Relaxed), process_bytes(process))
+        (is_spare, !process.memory.is_protected.load(Ordering::Relaxed), process.memory.own_bytes())
     };
     let Some(victim) = processes.iter().max_by_key(rank) else { return };
-    let (nbytes, limit) = (process_bytes(victim), memory.worker.limit());
-    let other_bytes = processes.iter().map(|process| process_bytes(process)).sum::<u64>() - nbytes;
+    let (nbytes, limit) = (victim.memory.total_bytes(), memory.worker.limit());
+    let other_bytes = own_bytes(processes) - victim.memory.own_bytes();
     let is_crowded_out = other_bytes > 0 && usage.total.saturating_sub(other_bytes) <= memory.worker.bytes_max();
     tracing::warn!(
         process = victim.id,

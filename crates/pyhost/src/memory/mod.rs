@@ -1,6 +1,7 @@
 //! Enforces a worker's memory limit on its Python processes.
 //!
-//! The processes count toward the worker's spill and pause thresholds. In addition:
+//! The processes count toward the worker's spill and pause thresholds, and the pages that they share with their fork
+//! server count once. In addition:
 //!
 //! | when | what happens | where |
 //! |---|---|---|
@@ -13,10 +14,11 @@ mod queue;
 
 use std::fmt;
 use std::io;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use starling_runtime::memory::TaskProcessMemory;
+use starling_runtime::processes::ForkBytes;
 
 pub(crate) use self::guard::guard;
 pub(crate) use self::queue::AdmissionQueue;
@@ -38,7 +40,7 @@ pub(crate) struct WorkerMemory {
     worker: TaskProcessMemory,
     /// The bytes of all processes at the last poll.
     nbytes: AtomicU64,
-    /// The size of the latest process after its first task, as an estimate for new processes.
+    /// The own bytes of the latest process after its first task, as an estimate of what a new process adds.
     typical_bytes: AtomicU64,
     queue: AdmissionQueue,
     is_paused: AtomicBool,
@@ -47,11 +49,13 @@ pub(crate) struct WorkerMemory {
 /// The memory of one process, in bytes.
 #[derive(Default)]
 pub(crate) struct ProcessMemory {
-    /// Its size at the last poll.
-    nbytes: AtomicU64,
-    /// Its size after its first task; 0 before.
+    /// Its own bytes at the last poll.
+    own_bytes: AtomicU64,
+    /// The bytes that it shared with its fork server at the last poll.
+    shared_bytes: AtomicU64,
+    /// Its size after its first task, with the shared bytes; 0 before.
     first_bytes: AtomicU64,
-    /// The size that it is expected to reach in its current task.
+    /// The own bytes that it is expected to reach in its current task.
     expected_bytes: AtomicU64,
     /// True if it must be measured after its current task.
     needs_measuring: AtomicBool,
@@ -138,11 +142,12 @@ impl WorkerMemory {
         memory.expected_bytes.store(0, Ordering::Relaxed);
         memory.is_protected.store(false, Ordering::Relaxed);
         if memory.first_bytes.load(Ordering::Relaxed) == 0 {
-            let nbytes = process.measure_bytes().max(1);
-            memory.first_bytes.store(nbytes, Ordering::Relaxed);
-            self.typical_bytes.store(nbytes, Ordering::Relaxed);
+            process.meter.refresh();
+            let nbytes = process.measure_bytes();
+            memory.first_bytes.store(nbytes.total().max(1), Ordering::Relaxed);
+            self.typical_bytes.store(nbytes.own.max(1), Ordering::Relaxed);
         } else if memory.needs_measuring.swap(false, Ordering::Relaxed)
-            && self.has_grown(process, process.measure_bytes())
+            && self.has_grown(process, process.measure_bytes().total())
         {
             tracing::info!(process = process.id, "a Python process has grown, and is replaced");
             process.retire();
@@ -150,7 +155,26 @@ impl WorkerMemory {
     }
 }
 
+/// The bytes that these processes shared at the last poll. All are forks of one server, so they share the same pages.
+fn shared_bytes(processes: &[Arc<Process>]) -> u64 {
+    processes.iter().map(|process| process.memory.shared_bytes.load(Ordering::Relaxed)).max().unwrap_or(0)
+}
+
 impl ProcessMemory {
+    /// Keeps a measurement until the next poll.
+    fn record(&self, nbytes: ForkBytes) {
+        self.own_bytes.store(nbytes.own, Ordering::Relaxed);
+        self.shared_bytes.store(nbytes.shared, Ordering::Relaxed);
+    }
+
+    fn own_bytes(&self) -> u64 {
+        self.own_bytes.load(Ordering::Relaxed)
+    }
+
+    fn total_bytes(&self) -> u64 {
+        self.own_bytes() + self.shared_bytes.load(Ordering::Relaxed)
+    }
+
     /// Accounts at least this size for the process until its next task finishes.
     pub(crate) fn expect(&self, nbytes: u64) {
         self.expected_bytes.store(nbytes, Ordering::Relaxed);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use starling_runtime::executor::is_cancelled;
 
-use super::{STARTED_BELOW_PERCENT, WorkerMemory};
+use super::{STARTED_BELOW_PERCENT, WorkerMemory, shared_bytes};
 use crate::error::HostError;
 use crate::process::Process;
 
@@ -84,7 +84,7 @@ impl WorkerMemory {
         self.queue.wake();
     }
 
-    /// The size that a new process is expected to reach.
+    /// The bytes that a new process is expected to add.
     pub(crate) fn typical_bytes(&self) -> u64 {
         self.typical_bytes.load(Ordering::Relaxed)
     }
@@ -93,21 +93,22 @@ impl WorkerMemory {
     pub(crate) fn has_capacity(&self, processes: &[Arc<Process>], nbytes: u64) -> bool {
         let size = |process: &Arc<Process>| {
             let memory = &process.memory;
-            memory.nbytes.load(Ordering::Relaxed).max(memory.expected_bytes.load(Ordering::Relaxed))
+            memory.own_bytes().max(memory.expected_bytes.load(Ordering::Relaxed))
         };
         let is_busy = |process: &Arc<Process>| {
             let has_task = process.is_busy() || process.memory.expected_bytes.load(Ordering::Relaxed) > 0;
             has_task && !process.is_running_call()
         };
-        let used_bytes: u64 = processes.iter().map(size).sum();
+        let used_bytes = processes.iter().map(size).sum::<u64>() + shared_bytes(processes);
         used_bytes + nbytes <= self.percent_of_limit(STARTED_BELOW_PERCENT) || !processes.iter().any(is_busy)
     }
 
     /// How many more processes fit, assuming that each is as large as the largest of `processes`.
     pub(crate) fn spare_process_capacity(&self, processes: &[Arc<Process>]) -> usize {
-        let sizes: Vec<u64> = processes.iter().map(|process| process.measure_bytes()).collect();
+        let sizes: Vec<u64> = processes.iter().map(|process| process.measure_bytes().own).collect();
         let process_bytes = sizes.iter().copied().fold(PROCESS_BYTES_MIN, u64::max);
-        let headroom = self.percent_of_limit(STARTED_BELOW_PERCENT).saturating_sub(sizes.iter().sum());
+        let used_bytes = sizes.iter().sum::<u64>() + shared_bytes(processes);
+        let headroom = self.percent_of_limit(STARTED_BELOW_PERCENT).saturating_sub(used_bytes);
         usize::try_from(headroom / process_bytes).unwrap_or(usize::MAX)
     }
 
