@@ -11,7 +11,7 @@ use crate::exec::mesh_exec::MeshSession;
 use crate::exec::value_size::limit_folding;
 use crate::files::{MeshFiles, runtime_env};
 use crate::functions::register_linked;
-use crate::plan::optimizer;
+use crate::plan::{optimizer, width};
 use crate::progress::QueryProgress;
 use crate::read::csv::CsvTableFactory;
 use crate::read::json::JsonFileFormatFactory;
@@ -124,11 +124,11 @@ fn create_context(cluster: &Cluster, session: MeshSession) -> SessionContext {
 
 fn session_config(cluster: &Cluster) -> SessionConfig {
     let mut config = SessionConfig::new()
-        .with_target_partitions(partitions_for(cluster.nthreads()))
         .with_information_schema(true)
         .with_option_extension(SessionSettings::default())
         .with_round_robin_repartition(false);
     let options = config.options_mut();
+    width::set_automatic(options, width::partitions_for(cluster.nthreads()));
     // These features share state between the partitions of a plan, which here run in different processes.
     options.execution.enable_file_stream_work_stealing = false;
     // With a broadcast build side, the probe side needs no shuffle, and its scan can be filtered by the build side's
@@ -143,13 +143,6 @@ fn session_config(cluster: &Cluster) -> SessionConfig {
     // Errors then include their position in the statement.
     options.sql_parser.collect_spans = true;
     config
-}
-
-/// The number of shuffle partitions: two per slot, so that a straggler leaves few slots idle. Large clusters get one
-/// per slot, because each task reads from all tasks of the upstream stage.
-fn partitions_for(slots: u32) -> usize {
-    let slots = slots.max(1) as usize;
-    if slots <= 64 { slots * 2 } else { slots }
 }
 
 /// Gives a cluster its SQL session.

@@ -9,10 +9,13 @@ use datafusion::error::Result;
 use datafusion::logical_expr::{LogicalPlan, SetVariable, Statement};
 
 pub(crate) const WRAP_INTEGER_OVERFLOW: &str = "starling.wrap_integer_overflow";
+pub(crate) const TARGET_PARTITIONS: &str = "datafusion.execution.target_partitions";
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SessionSettings {
     pub(crate) wrap_integer_overflow: bool,
+    /// The value that Starling has [chosen](crate::plan::width) for `target_partitions`; `None` after a user's `SET`.
+    pub(crate) automatic_partitions: Option<usize>,
 }
 
 impl SessionSettings {
@@ -21,8 +24,17 @@ impl SessionSettings {
     }
 }
 
-/// Turns `RESET` of the setting into `SET`, since DataFusion resets only its own.
-pub(crate) fn reset_as_set(plan: LogicalPlan) -> LogicalPlan {
+/// Rewrites a `SET` or `RESET` into the form that DataFusion knows. It resets only its own settings, and needs their
+/// full names.
+pub(crate) fn normalize_statement(mut plan: LogicalPlan) -> LogicalPlan {
+    let variable = match &mut plan {
+        LogicalPlan::Statement(Statement::SetVariable(set)) => Some(&mut set.variable),
+        LogicalPlan::Statement(Statement::ResetVariable(reset)) => Some(&mut reset.variable),
+        _ => None,
+    };
+    if let Some(variable) = variable.filter(|variable| variable.as_str() == "target_partitions") {
+        TARGET_PARTITIONS.clone_into(variable);
+    }
     match plan {
         LogicalPlan::Statement(Statement::ResetVariable(reset)) if reset.variable == WRAP_INTEGER_OVERFLOW => {
             let value = SessionSettings::default().wrap_integer_overflow.to_string();

@@ -48,6 +48,7 @@ use crate::plan::labels::{QueryTitle, stage_label};
 use crate::plan::node_macros::fixed_node_methods;
 use crate::plan::stages::{split_into_stages, stage_body};
 use crate::plan::statement::{PlanStages, QueryStage, StageOutputs, Statement};
+use crate::plan::width::widen_scans;
 use crate::progress::{QueryProgress, StageProgress};
 use crate::read::csv::CsvScanExec;
 use crate::read::json::JsonFileSource;
@@ -168,7 +169,7 @@ impl MeshExec {
         options: &ConfigOptions,
         statement: &Arc<Statement>,
     ) -> Result<MeshExec> {
-        let plan = &session.files.regroup(Arc::clone(plan))?;
+        let plan = &session.files.regroup(widen_scans(plan, options)?)?;
         let context = node_context(SessionConfig::from(options.clone()), Arc::clone(&session.runtime))?;
         let last = split_into_stages(plan, |stage| statement.add(stage, &context))?;
         let stages = statement.plan(last);

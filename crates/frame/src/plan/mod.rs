@@ -13,3 +13,4 @@ pub(crate) mod repeatable;
 pub(crate) mod single_partition;
 pub(crate) mod stages;
 pub(crate) mod statement;
+pub(crate) mod width;

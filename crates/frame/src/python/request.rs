@@ -162,7 +162,8 @@ impl QueryRequest {
 
 pub(super) fn with_wrapping_integers(frame: DataFrame) -> DataFrame {
     let (mut state, plan) = frame.into_parts();
-    state.config_mut().options_mut().extensions.insert(SessionSettings { wrap_integer_overflow: true });
+    let settings = SessionSettings { wrap_integer_overflow: true, ..SessionSettings::of(state.config_options()) };
+    state.config_mut().options_mut().extensions.insert(settings);
     DataFrame::new(state, plan)
 }
 

@@ -17,6 +17,7 @@ use datafusion::sql::parser::Statement;
 
 use self::parameters::Parameters;
 use crate::plan::labels::with_query_title;
+use crate::plan::width::{SettingChange, follow_slots};
 use crate::read::tables::{WorkingDirectory, resolve_store_locations};
 use crate::session::Frames;
 use crate::write::formulas;
@@ -52,7 +53,10 @@ pub(crate) async fn plan_text_in(
         };
         recursion::check_plan(&plan, levels_max)?;
         let plan = if is_flattened { chains::merge_unions(plan)? } else { plan };
-        frames.context().execute_logical_plan(settings::reset_as_set(plan)).await
+        let plan = settings::normalize_statement(plan);
+        let change = SettingChange::of(&plan);
+        follow_slots(frames);
+        frames.context().execute_logical_plan(plan).await.inspect(|_| change.record(frames))
     });
     Ok(with_query_title(recursion::with_text_stack(sql, &dialect, planning).await?, sql))
 }

@@ -25,6 +25,7 @@ use datafusion::physical_plan::statistics::{StatisticsArgs, StatisticsContext};
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 use starling_client::Cluster;
 
+use super::width;
 use crate::exec::mesh_exec::MeshExec;
 use crate::read::csv::CsvScanExec;
 use starling_bag::partition_size::partition_bytes_max;
@@ -63,7 +64,11 @@ impl LowMemoryConfig {
     pub(crate) fn session(&self, state: &SessionState, logical: &LogicalPlan) -> Result<(SessionState, LogicalPlan)> {
         let mut state = state.clone();
         let options = state.config_mut().options_mut();
-        options.execution.target_partitions = self.partitions;
+        if width::is_automatic(options) {
+            width::set_automatic(options, self.partitions);
+        } else {
+            options.execution.target_partitions = self.partitions;
+        }
         let broadcast = &mut options.optimizer.hash_join_single_partition_threshold;
         *broadcast = (*broadcast).min(usize::try_from(self.partition_bytes).unwrap_or(usize::MAX));
         Ok((state, distinct_aggregates::rewrite_distinct_aggregates(logical.clone())?))

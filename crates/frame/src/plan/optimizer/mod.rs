@@ -34,11 +34,13 @@ use datafusion::physical_plan::streaming::StreamingTableExec;
 use datafusion::physical_plan::work_table::WorkTableExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, replace_children_if_necessary};
 use datafusion::physical_planner::{DefaultPhysicalPlanner, PhysicalPlanner};
+use starling_client::Cluster;
 
 use super::low_memory::LowMemoryConfig;
 use super::single_partition::SinglePartitionExec;
 use super::stages::with_local_limit;
 use super::statement::Statement;
+use super::width::with_present_slots;
 use crate::async_methods::forward;
 use crate::exec::mesh_exec::{MeshExec, MeshSession};
 use crate::exec::value_size::{BoundedCapacities, with_checked_projections};
@@ -64,6 +66,11 @@ pub(crate) struct MeshPlanner;
 impl MeshPlanner {
     async fn plan_statement(&self, logical: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
         let depth = recursion::plan_depth(logical)?;
+        let resized = state_and_cluster(session).and_then(|(state, cluster)| with_present_slots(state, &cluster));
+        let session: &dyn Session = match resized.as_deref() {
+            Some(state) => state,
+            None => session,
+        };
         let plan = match existing::check_target(logical, session).await? {
             Some((copy, replaced)) => existing::with_replacement(
                 recursion::with_statement_stack(depth, plan_within_memory(&copy, session)).await?,
@@ -99,9 +106,7 @@ async fn plan_within_memory(logical: &LogicalPlan, session: &dyn Session) -> Res
     let logical = with_shared_ctes.as_ref().unwrap_or(logical);
     let planner = DefaultPhysicalPlanner::default();
     let plan = planner.create_physical_plan(logical, session).await?;
-    let state = session.as_any().downcast_ref::<SessionState>();
-    let cluster = session.config().get_extension::<MeshSession>().and_then(|session| session.cluster.upgrade());
-    let Some((state, cluster)) = state.zip(cluster) else { return Ok(plan) };
+    let Some((state, cluster)) = state_and_cluster(session) else { return Ok(plan) };
     // The plan of an `EXPLAIN` is only a string, without the scans of the explained query.
     let explained = match logical {
         LogicalPlan::Explain(explain) => Some(planner.create_physical_plan(&explain.plan, session).await?),
@@ -112,6 +117,12 @@ async fn plan_within_memory(logical: &LogicalPlan, session: &dyn Session) -> Res
     };
     let (state, logical) = low_memory.session(state, logical)?;
     planner.create_physical_plan(&logical, &state).await
+}
+
+/// `None` for a session that is not Starling's, or whose client has been shut down.
+fn state_and_cluster(session: &dyn Session) -> Option<(&SessionState, Cluster)> {
+    let state = session.as_any().downcast_ref::<SessionState>()?;
+    Some((state, session.config().get_extension::<MeshSession>()?.cluster.upgrade()?))
 }
 
 /// The optimizer rules: DataFusion's, with [`JoinOrder`], [`SplitJoins`], [`RowFilters`] and [`OntoMesh`] among them.

@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use super::options::{Format, OnBadRow};
 use super::partitioning::{FilePart, TableFile, TableSpec};
 use super::source::{self, ScanMetrics};
+use crate::plan::width::split_evenly;
 
 /// The name of the added column with file names. No table has such a column.
 const FILE_NAME_COLUMN: &str = "__starling_input_file_name";
@@ -115,6 +116,15 @@ impl CsvScanExec {
             return internal_err!("a CSV scan of {} partitions has no number {partition}", self.partitions.len());
         };
         self.with_parts([&parts[..]]).map(Arc::new)
+    }
+
+    /// The same scan, in which each partition is cut into up to this many consecutive ones.
+    pub(crate) fn divide_partitions(&self, counts: &[usize]) -> Result<CsvScanExec> {
+        let mut partitions = Vec::new();
+        for (parts, count) in self.partitions.iter().zip(counts) {
+            partitions.extend(split_evenly(parts.clone(), *count, FilePart::nbytes));
+        }
+        CsvScanExec::new(Arc::clone(&self.table), partitions, self.projection.clone(), self.fetch)
     }
 
     /// The same scan, in which all other partitions are empty.

@@ -9,6 +9,7 @@ use super::CsvTableError;
 
 use super::options::{Compression, Format};
 use super::reader::ColumnOrigin;
+use crate::plan::width::{TASK_BYTES, split_evenly};
 use starling_bag::csv_files::FileStamp;
 use starling_files::csv_parse::{Dialect, Encoding};
 
@@ -152,28 +153,25 @@ pub(super) fn partition_value(
     })
 }
 
-/// Distributes byte ranges in order to up to `count` partitions of similar size. Adjacent ranges of a file are merged.
-pub(super) fn distribute_ranges(
-    ranges: impl IntoIterator<Item = FilePart> + Clone,
-    count: usize,
-) -> Vec<Vec<FilePart>> {
-    let total: u128 = ranges.clone().into_iter().map(|range| u128::from(range.nbytes())).sum();
-    let mut partitions: Vec<Vec<FilePart>> = vec![Vec::new(); count.max(1)];
-    let mut bytes_before = 0_u128;
+/// Distributes byte ranges in order to up to `count` partitions of similar size.
+pub(super) fn distribute_ranges(ranges: impl IntoIterator<Item = FilePart>, count: usize) -> Vec<Vec<FilePart>> {
+    let partitions = split_evenly(ranges.into_iter().collect(), count, FilePart::nbytes);
+    partitions.into_iter().map(merge_adjacent).collect()
+}
+
+/// Merges the adjacent ranges of a file, up to the bytes of one task. A partition can later be divided only between its
+/// parts, since other offsets need not be the start of a record.
+fn merge_adjacent(ranges: Vec<FilePart>) -> Vec<FilePart> {
+    let mut parts: Vec<FilePart> = Vec::new();
     for range in ranges {
-        let middle = bytes_before + u128::from(range.nbytes()) / 2;
-        bytes_before += u128::from(range.nbytes());
-        let number = (middle * count as u128).checked_div(total).unwrap_or(0) as usize;
-        let last = partitions.len() - 1;
-        let partition = &mut partitions[number.min(last)];
-        match partition.last_mut() {
-            Some(part) if part.file == range.file && part.end == range.start => part.end = range.end,
-            _ => partition.push(range),
+        match parts.last_mut() {
+            Some(part)
+                if part.file == range.file && part.end == range.start && range.end - part.start <= TASK_BYTES =>
+            {
+                part.end = range.end;
+            }
+            _ => parts.push(range),
         }
     }
-    partitions.retain(|partition| !partition.is_empty());
-    if partitions.is_empty() {
-        partitions.push(Vec::new());
-    }
-    partitions
+    parts
 }
