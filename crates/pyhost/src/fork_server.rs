@@ -3,7 +3,8 @@
 //! It runs no task. Once it has imported the packages, it sends one byte, or exits if a fork would not be safe. Each
 //! request is one byte with the socket of a new slot, and then one with a status socket. On that it sends the child's
 //! process id, and later its wait status, each in 4 bytes. It reaps the child only when the node closes the status
-//! socket, so until then the id is not reused. `python/starling/_worker/fork_server.py` is the other side.
+//! socket, so until then the id is not reused. It refuses a request by closing the status socket, which ends the
+//! forking. `python/starling/_worker/fork_server.py` is the other side.
 
 use std::io::{self, ErrorKind, Read};
 use std::net::Shutdown;
@@ -12,6 +13,7 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, ExitStatus, Stdio};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -78,6 +80,31 @@ impl ForkServer {
         }
         // Without a thread, the server stays a zombie.
         let _ = std::thread::Builder::new().name("python-fork-server".to_owned()).spawn(move || process.wait());
+    }
+}
+
+/// Decides whether a forked process gives way to one that imports its packages itself.
+#[derive(Default)]
+pub(crate) struct ForkState {
+    is_outdated: AtomicBool,
+    has_run_task: AtomicBool,
+}
+
+impl ForkState {
+    /// Records that a setup call has changed the environment or the packages since the server's imports.
+    pub(crate) fn mark_outdated(&self) {
+        self.is_outdated.store(true, Ordering::Relaxed);
+    }
+
+    /// Records that a task starts in the process.
+    pub(crate) fn mark_used(&self) {
+        self.has_run_task.store(true, Ordering::Relaxed);
+    }
+
+    /// A process that has run a task stays: it may hold the task's state, and would have its libraries without a fork
+    /// too.
+    pub(crate) fn needs_replacement(&self) -> bool {
+        self.is_outdated.load(Ordering::Relaxed) && !self.has_run_task.load(Ordering::Relaxed)
     }
 }
 

@@ -34,6 +34,10 @@ pub(crate) const SECEDES: u16 = 32;
 /// Beside [`SECEDES`]: the task waits for an object store, and [overlaps](crate::overlap) with others.
 pub(crate) const FOR_STORE: u16 = 64;
 
+/// On `Return` and `Raised`: the process is forked, and a setup call has changed the environment or the packages with
+/// which its libraries were imported.
+pub(crate) const OUTDATED_FORK: u16 = 128;
+
 /// The kind of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {

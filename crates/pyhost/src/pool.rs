@@ -265,6 +265,19 @@ impl PythonHost {
         self.fork_server.as_ref().filter(|_| !has_variables())
     }
 
+    /// Ends the process and the forking, if its setup calls have changed what its libraries were imported with. Returns
+    /// true if so: the caller then needs another process, which replays the calls before it imports them.
+    pub(crate) fn end_if_outdated(&self, process: &Process) -> bool {
+        if !process.fork.needs_replacement() || !process.results.is_empty() {
+            return false;
+        }
+        self.fork_server.iter().for_each(ForkServer::stop);
+        process.retire();
+        // A graceful exit would tear plugins down while its successor sets them up. If this fails, it has exited.
+        let _ = process.kill();
+        true
+    }
+
     /// Starts a process that is expected to reach this size.
     fn spawn(&self, worker: &Arc<PythonWorker>, allocation: &Allocation, nbytes: u64) -> Result<Slot, HostError> {
         let fork_server = self.fork_server_for(worker, allocation);

@@ -14,7 +14,7 @@ use starling_core::allocation::Allocation;
 use starling_runtime::processes::{ForkBytes, ForkMeter};
 
 use crate::bundles::SentBundles;
-use crate::fork_server::SlotProcess;
+use crate::fork_server::{ForkState, SlotProcess};
 use crate::inputs::InputIds;
 use crate::loans::Loans;
 use crate::memory::ProcessMemory;
@@ -41,6 +41,7 @@ pub(crate) struct Process {
     /// The number of the last task.
     last_task: AtomicU64,
     pub(crate) task_jobs: Arc<TaskJobs>,
+    pub(crate) fork: ForkState,
     /// The number of running tasks, excluding suspended ones.
     running: AtomicUsize,
     /// The number of suspended tasks that keep other tasks from starting here.
@@ -119,6 +120,7 @@ impl Process {
             allocation: Allocation::default(),
             last_task: AtomicU64::new(0),
             task_jobs: Arc::default(),
+            fork: ForkState::default(),
             running: AtomicUsize::new(0),
             exclusive_waits: AtomicUsize::new(0),
             overlapping: AtomicUsize::new(0),

@@ -1,5 +1,7 @@
 //! Out-of-band requests from a client to a worker's Python processes, such as `client.run`. They need no slot.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
@@ -138,8 +140,9 @@ fn execute(node: &CurrentNode, request: Request) -> Result<Answer, HostError> {
 /// Prepares the processes of this many slots in parallel.
 pub(crate) fn prepare(host: &'static PythonHost, node: &CurrentNode, slots: usize) -> Result<(), HostError> {
     let (in_progress, all_done) = mpsc::sync_channel::<()>(0);
+    let has_outdated = Arc::new(AtomicBool::new(false));
     for mut slot in host.acquire_unprepared(node, slots)? {
-        let (node, in_progress) = (node.clone(), in_progress.clone());
+        let (node, in_progress, has_outdated) = (node.clone(), in_progress.clone(), Arc::clone(&has_outdated));
         tokio::task::spawn_blocking(move || {
             // A process that fails here is dropped. A task that meets the same failure reports it.
             if slot
@@ -147,6 +150,7 @@ pub(crate) fn prepare(host: &'static PythonHost, node: &CurrentNode, slots: usiz
                 .and_then(|()| slot.out_of_band(&node, Slot::run_setup_calls))
                 .is_ok()
             {
+                has_outdated.fetch_or(host.end_if_outdated(slot.process()), Ordering::Release);
                 host.return_slot(slot);
             }
             drop(in_progress);
@@ -159,16 +163,28 @@ pub(crate) fn prepare(host: &'static PythonHost, node: &CurrentNode, slots: usiz
              calls of client.run, so give a call that only one process can make to client.run_once"
         );
     }
-    Ok(())
+    // The replacements are no forks, so they are not replaced in turn.
+    if has_outdated.load(Ordering::Acquire) { prepare(host, node, slots) } else { Ok(()) }
+}
+
+/// Acquires a process for an out-of-band call, and runs its pending setup calls.
+fn acquire_prepared(host: &PythonHost, node: &CurrentNode) -> Result<Slot, HostError> {
+    loop {
+        let mut slot = host.acquire(node, ProcessRequirement::Immediate)?;
+        slot.out_of_band(node, Slot::run_setup_calls)?;
+        if !host.end_if_outdated(slot.process()) {
+            return Ok(slot);
+        }
+    }
 }
 
 fn run(host: &PythonHost, node: &CurrentNode, call: SetUpCall, sets_up: bool) -> Result<Answer, HostError> {
     let worker = PythonWorker::of(node);
     let restarts = worker.setup.restarts();
-    let mut slot = host.acquire(node, ProcessRequirement::Immediate)?;
+    let mut slot = acquire_prepared(host, node)?;
     // Other threads see the effects of the call without repeating it.
     let sets_up = sets_up && !slot.process().is_thread();
-    let answer = match slot.out_of_band(node, |slot| slot.run_setup_calls().and_then(|()| slot.run_call(&call)))? {
+    let answer = match slot.out_of_band(node, |slot| slot.run_call(&call))? {
         Outcome::Returned(value) => {
             // Another call has finished meanwhile. This process would run the two in a different order than the others.
             if sets_up && !worker.setup.is_caught_up(&slot.process().setup) {
@@ -182,6 +198,7 @@ fn run(host: &PythonHost, node: &CurrentNode, call: SetUpCall, sets_up: bool) ->
             return Err(HostError::Protocol("a multi-part result for a call without dependents".to_owned()));
         }
     };
+    host.end_if_outdated(slot.process());
     host.return_slot(slot);
     Ok(answer)
 }

@@ -32,7 +32,7 @@ use crate::cancellation::GracePeriod;
 use crate::error::HostError;
 use crate::finishing::FinishingCall;
 use crate::fork_server::{ForkServer, SlotProcess};
-use crate::frame::{FOR_STORE, Frame, KEEPS_PROCESS, Kind, NOT_FOR_TASKS, PROTOCOL, take_u32};
+use crate::frame::{FOR_STORE, Frame, KEEPS_PROCESS, Kind, NOT_FOR_TASKS, OUTDATED_FORK, PROTOCOL, take_u32};
 use crate::interpreter::{Interpreter, START_TIMEOUT, parse_handshake_version};
 use crate::memory::WorkerMemory;
 use crate::outcome::Outcome;
@@ -523,6 +523,9 @@ impl Slot {
                 None if let Some(frame) = self.next_report(deadline.filter(|_| waits.is_empty()))? => frame,
                 None => return Ok(None),
             };
+            if matches!(frame.kind, Kind::Return | Kind::Raised) && frame.flags & OUTDATED_FORK != 0 {
+                self.process.fork.mark_outdated();
+            }
             match frame.kind {
                 Kind::Return if frame.number == task => return Outcome::returned(frame, &self.process.loans).map(Some),
                 Kind::Raised if frame.number == task => return Outcome::raised(frame.body).map(Some),

@@ -229,6 +229,10 @@ fn run_in_slot(
             return Err(error);
         }
         let set_up = slot.run_setup_calls();
+        if set_up.is_ok() && host.end_if_outdated(slot.process()) {
+            continue;
+        }
+        slot.process().fork.mark_used();
         let cores = worker.shared_cores().filter(|_| set_up.is_ok());
         let _cores = match cores.map(|cores| cores.acquire(&mut slot, host)).transpose() {
             Ok(task) => task,

@@ -58,6 +58,9 @@ fn construct(call: &PyValue, inputs: &[Arc<PyValue>]) -> Result<(CurrentNode, Sl
     // The process no longer belongs to the pool.
     slot.process().retire();
     slot.run_setup_calls()?;
+    if PythonHost::get()?.end_if_outdated(slot.process()) {
+        return construct(call, inputs);
+    }
     let outcome = slot.run(call, inputs)?;
     slot.process().memory.expect(0);
     Ok((node, slot, outcome))
