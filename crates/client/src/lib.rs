@@ -30,6 +30,7 @@ mod registration_listener;
 mod report;
 mod retries;
 mod spawning;
+mod submission_scope;
 mod visit;
 
 pub use access::{AccessControl, AccessError, Confirmation, MemberProblem, RotateOptions, Rotation};
@@ -44,7 +45,7 @@ pub use cluster::{
 pub use cluster_error::ClusterError;
 pub use embed::{LocalOptions, ProcessesError};
 #[doc(hidden)]
-pub use job::{CompletionListener, JobClient, ResendableValue, TaskCompletion};
+pub use job::{Ancestor, CompletionListener, JobClient, ResendableValue, TaskCompletion};
 pub use node_client::CurrentNode;
 #[doc(hidden)]
 pub use node_client::NodeClient;
@@ -63,3 +64,5 @@ pub use retries::Retries;
 pub use spawning::{ActorEnv, ActorsError, BoxError, RemoteActor, Snapshot, SpawnError, Spawning};
 #[doc(hidden)]
 pub use spawning::{list_actors, stop_actor};
+#[doc(hidden)]
+pub use submission_scope::{SubmissionListener, SubmissionScope};

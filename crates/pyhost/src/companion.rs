@@ -81,6 +81,7 @@ impl Companion {
     pub fn serve(self, cluster: Cluster, hosted: Option<HostedInfo>, runtime: Handle) -> Result<(), HostError> {
         let is_viewer = cluster.mesh().access() == Access::Viewer;
         self.handshake(&json!({
+            "counts_tasks": true,
             "protocol": PROTOCOL, "hosted": hosted, "is_viewer": is_viewer, "no_sql_reason": no_sql_reason(),
             "finishes_calls": true,
         }))?;

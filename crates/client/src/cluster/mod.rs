@@ -19,7 +19,8 @@ use starling_runtime::task::{
 use crate::access::AccessControl;
 use crate::cluster_error::ClusterError;
 use crate::connect::{MeshOwnership, RECONNECT_TIMEOUT, connect};
-use crate::job::{ClientHandle, CompletionListener, EmbeddedNodes, JobClient};
+use crate::job::{Ancestor, ClientHandle, CompletionListener, EmbeddedNodes, JobClient};
+use crate::submission_scope::SubmissionScope;
 use crate::visit::{JoinedMesh, join_mesh};
 use starling_link::NoOutputs;
 use starling_link::{DataReport, Hello, LeaderRoute, NodeStatus, question};
@@ -226,10 +227,19 @@ impl Cluster {
             Ok(parts) if parts.inputs.iter().any(|input| matches!(input, Input::Delayed(_))) => {
                 self.submit_delayed(parts)
             }
-            Ok(parts) => Ok(self.client.submit(parts, self.priority)),
+            Ok(parts) => Ok(self.submit_in_scope(parts)),
             Err(error) => Err(error),
         };
         submitted.unwrap_or_else(|error| self.client.fail(error))
+    }
+
+    /// Submits a call, and tells the listener of the current [`SubmissionScope`].
+    fn submit_in_scope(&self, parts: CallParts) -> TaskId {
+        let Some(listener) = SubmissionScope::listener() else { return self.client.submit(parts, self.priority) };
+        let (label, function) = (parts.label.clone(), parts.def.name);
+        let task = self.client.submit(parts, self.priority);
+        listener.on_submit(task, label.as_deref().unwrap_or(function));
+        task
     }
 
     /// Submits a call together with the delayed calls among its arguments.
@@ -338,6 +348,18 @@ impl Cluster {
             holders.iter().filter_map(|holder| workers.get(holder)).map(|info| info.node).collect()
         };
         Ok(holders.into_iter().map(|(task, holders, nbytes)| (task, nodes_of(holders), nbytes)).collect())
+    }
+
+    /// The tasks of these futures, and all that they depend on. Waits until the scheduler has accepted them. Used by
+    /// the Python host.
+    #[doc(hidden)]
+    pub async fn ancestors<T>(&self, futures: &[Future<T>]) -> Vec<Ancestor> {
+        let tasks: Vec<TaskId> = futures.iter().map(Future::task).filter(|task| task.job == self.job()).collect();
+        for task in &tasks {
+            // An error is in the future itself.
+            let _ = self.client.accepted(*task).await;
+        }
+        self.client.ancestors(&tasks)
     }
 
     /// Cancels tasks, and every task that needs one of them, as [`Future::cancel`] does. Does not wait.

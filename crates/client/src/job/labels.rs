@@ -48,6 +48,11 @@ impl TaskLabels {
         kind
     }
 
+    /// `None` if this is the id of a function.
+    pub(super) fn text_of(&self, kind: KindId) -> Option<&str> {
+        self.by_id.get(&kind).map(|label| label.text.as_str())
+    }
+
     /// The message that must precede further tasks; `None` if the scheduler knows all labels.
     pub(super) fn take_unsent(&mut self) -> Option<FromClient> {
         let labels = std::mem::take(&mut self.unsent);

@@ -14,6 +14,7 @@
 //! This module depends on `link` and `locked`, and on `node_client` for a helper task that acts as a client itself
 //! (`cross_job_inputs`).
 
+mod ancestors;
 mod cross_job_inputs;
 mod detach;
 mod disconnect;
@@ -72,6 +73,7 @@ use tokio::task::JoinHandle;
 use crate::locked::{Locked, Notifications, Notifies};
 use starling_link::LeaderRoute;
 
+pub use self::ancestors::Ancestor;
 pub(crate) use self::fetch::FutureOrigin;
 pub(crate) use self::handle::ClientHandle;
 pub use self::listeners::{CompletionListener, TaskCompletion};

@@ -136,6 +136,11 @@ impl ReplayLog {
         messages
     }
 
+    /// The held tasks and their transitive inputs, in index order.
+    pub(super) fn needed_tasks(&self, is_held: impl Fn(u32) -> bool) -> Vec<TaskSpec> {
+        self.needed(is_held).tasks
+    }
+
     /// Walks the log backwards, decoding only the messages that may contain a needed task or value.
     fn needed(&self, is_held: impl Fn(u32) -> bool) -> NeededTasks {
         let mut needed = NeededTasks::default();

@@ -22,7 +22,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
-use starling_client::{Cluster, WeakCluster};
+use starling_client::{Cluster, SubmissionScope, WeakCluster};
 use starling_core::ids::NodeId;
 use starling_macros::task;
 use starling_runtime::command::command_name;
@@ -88,6 +88,8 @@ pub(crate) struct MeshExec {
     /// The plan that `EXPLAIN` shows below this node.
     display_plan: Arc<dyn ExecutionPlan>,
     run: Mutex<Arc<MeshRun>>,
+    /// The scope in which the plan was made. DataFusion polls some of its streams on tasks of their own.
+    scope: SubmissionScope,
 }
 
 /// One execution of the plan.
@@ -190,6 +192,7 @@ impl MeshExec {
             stages: Arc::new(stages),
             properties: Arc::new(properties.with_scheduling_type(SchedulingType::Cooperative)),
             run: Mutex::default(),
+            scope: SubmissionScope::current(),
         })
     }
 
@@ -609,7 +612,7 @@ impl ExecutionPlan for MeshExec {
         let write = context.session_config().get_extension::<WriteTask>().map(|task| task.write);
         let query = context.session_config().get_extension::<QueryTitle>();
         let submission = Submission { write, query, ..self.submission(context.session_config().options()) };
-        let read = async move { run.read(submission, partition).await };
+        let read = self.scope.clone().run(async move { run.read(submission, partition).await });
         let batches = stream::once(read).map_ok(|batches| {
             stream::iter(Batches::iter_shared(batches).map(|batch| batch.map_err(DataFusionError::from)))
         });

@@ -28,7 +28,7 @@ use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::LogicalPlan;
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
-use starling_client::{Cluster, QueryHandler, QueryRows};
+use starling_client::{Cluster, QueryHandler, QueryRows, SubmissionScope};
 use starling_files::paths::without_references;
 use starling_runtime::task::Future;
 use starling_runtime::value::Value;
@@ -121,6 +121,7 @@ fn may_join(plan: &LogicalPlan) -> Result<bool> {
 /// Runs `work` on a blocking thread, with enough stack for any statement. On a runtime thread, a long statement would
 /// delay the client's other requests and its keep-alives. Dropping the future cancels the work.
 async fn on_planner_thread<T: Send + 'static>(work: BoxFuture<'static, Result<T, String>>) -> Result<T, String> {
+    let work = SubmissionScope::current().run(work);
     let permit = PLANNER_PERMITS.acquire().await;
     let (_cancel_on_drop, cancelled) = oneshot::channel::<()>();
     let thread = tokio::task::spawn_blocking(move || {

@@ -52,6 +52,9 @@ pub(super) struct QueryRequest {
     /// The client's ids of the input tasks. Unused here, since the host passes the inputs as futures.
     #[serde(default, rename = "inputs")]
     _inputs: Vec<u64>,
+    /// Unused here, since the host counts the query's tasks.
+    #[serde(default, rename = "computation")]
+    _computation: Option<u64>,
     parameters: Option<Parameters>,
     #[serde(default)]
     pub(super) destination: Destination,

@@ -27,6 +27,7 @@ mod scaling;
 mod scattering;
 mod shared_futures;
 mod suspension;
+mod tallies;
 mod task_stream;
 mod workers;
 
@@ -57,6 +58,7 @@ use self::questions::JsonRequest;
 use self::recreation::{CallLog, CallRecord};
 use self::replies::{Completions, Failure, REPLIES_MAX, Reply, write_replies};
 pub(crate) use self::suspension::watch_for_suspensions;
+use self::tallies::Tallies;
 use self::task_stream::StreamState;
 use crate::error::HostError;
 use crate::frame::{Frame, Kind, SILENT, numbers};
@@ -87,6 +89,7 @@ pub(crate) struct Session {
     /// The reports in progress, by the id of the request that started them.
     reports: Mutex<HashMap<u64, PendingReport>>,
     stream: Mutex<StreamState>,
+    tallies: Tallies,
     calls: Arc<Mutex<CallLog>>,
     /// The pending requests. Dropping a sender cancels its request.
     pending_requests: Mutex<HashMap<u64, oneshot::Sender<()>>>,
@@ -180,6 +183,7 @@ impl Session {
             locks: Mutex::default(),
             reports: Mutex::default(),
             stream: Mutex::default(),
+            tallies: Tallies::default(),
             calls,
             pending_requests: Mutex::default(),
         }))
@@ -269,12 +273,13 @@ impl Session {
                 Some(name) => actor::call(value, inputs, name),
                 None => task::call(value, inputs, options.part()),
             };
+            let scope = self.tallies.scope(&cluster, options.computation);
             let call = options.apply(self.requiring_python(call));
             self.completions.set_latest(number);
-            match is_silent {
+            scope.call(|| match is_silent {
                 true => cluster.submit(call),
                 false => cluster.submit_with_listener(call, Arc::<Completions>::clone(&self.completions), number),
-            }
+            })
         };
         self.stream.lock().add(future.task(), number);
         self.calls.lock().push(record(future.task()));
@@ -294,11 +299,12 @@ impl Session {
         self.register_output(number, Output::of(OutputState::Refused(failure)));
     }
 
-    /// Releases the output of the frame's number, and those of the numbers in its body.
+    /// Releases the output or tally of the frame's number, and those of the numbers in its body.
     fn release(&self, frame: &Frame) -> Result<(), HostError> {
-        let numbers = std::iter::once(frame.number).chain(numbers(&frame.body)?);
+        let numbers: Vec<u64> = std::iter::once(frame.number).chain(numbers(&frame.body)?).collect();
+        self.tallies.release(&numbers);
         let mut outputs = self.outputs.lock();
-        let released: Vec<Output> = numbers.filter_map(|number| outputs.remove(&number)).collect();
+        let released: Vec<Output> = numbers.iter().filter_map(|number| outputs.remove(number)).collect();
         // Dropping a future takes the client's lock, so release this lock first.
         drop(outputs);
         drop(released);

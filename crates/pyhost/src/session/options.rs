@@ -83,6 +83,8 @@ pub(super) struct Options {
     sets: (usize, usize),
     /// True for an input set, whose inputs are its members. It has no call.
     pub(super) is_input_set: bool,
+    /// The number of the computation whose tally counts the task.
+    pub(super) computation: Option<u64>,
 }
 
 impl Options {

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use starling_client::{PartitionLayout, QueryHandler, QueryRows, StoredRows};
+use starling_client::{PartitionLayout, QueryHandler, QueryRows, StoredRows, SubmissionScope};
 #[cfg(feature = "frame")]
 use starling_frame as _;
 use starling_runtime::task::Future;
@@ -24,6 +24,8 @@ struct QueryReferences {
     inputs: Vec<u64>,
     /// Instead of a statement: an earlier query whose rows to collect.
     rows_of: Option<u64>,
+    /// The computation whose tally counts the query's tasks.
+    computation: Option<u64>,
 }
 
 /// A query result that is stored on the workers.
@@ -34,6 +36,8 @@ pub(super) struct QueryResult {
     partitions: OnceCell<Vec<Future<PyValue>>>,
     /// Filled with `rows`.
     lineage: OnceLock<Option<Arc<Lineage>>>,
+    /// The scope of the query's tasks, and of those that make its partitions.
+    scope: SubmissionScope,
 }
 
 impl Session {
@@ -54,11 +58,15 @@ impl Session {
             Err(failure) => return self.refuse(number, failure),
         };
         let (cluster, inputs) = (self.cluster(), inputs.iter().map(Future::untyped).collect());
-        let result =
-            Arc::new(QueryResult { rows: OnceLock::new(), partitions: OnceCell::new(), lineage: OnceLock::new() });
+        let result = Arc::new(QueryResult {
+            rows: OnceLock::new(),
+            partitions: OnceCell::new(),
+            lineage: OnceLock::new(),
+            scope: self.tallies.scope(&cluster, references.computation),
+        });
         self.respond_with_state(number, OutputState::Query(Arc::clone(&result)), async move {
             let QueryHandler(answer) = QueryHandler::linked().ok_or_else(|| Failure::other(no_sql_advice()))?;
-            match answer(cluster, query, inputs).await.map_err(Failure::other)? {
+            match result.scope.clone().run(answer(cluster, query, inputs)).await.map_err(Failure::other)? {
                 QueryRows::Fetched(rows) => Ok(PyValue::of(rows)),
                 QueryRows::Stored(rows) => {
                     result.lineage.get_or_init(|| lineage);
@@ -78,8 +86,10 @@ impl Session {
         numbers: Vec<u64>,
     ) -> Result<Value, String> {
         let (result, rows) = self.stored_rows(query)?;
-        let submit =
-            || async { Ok::<_, String>(rows.partitions(layout).await?.into_iter().map(Future::typed).collect()) };
+        let submit = || async {
+            let partitions = result.scope.clone().run(rows.partitions(layout)).await?;
+            Ok::<_, String>(partitions.into_iter().map(Future::typed).collect())
+        };
         let partitions = result.partitions.get_or_try_init(submit).await?;
         if partitions.len() == numbers.len() {
             for (number, future) in numbers.into_iter().zip(partitions) {

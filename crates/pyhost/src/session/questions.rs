@@ -46,6 +46,8 @@ pub(super) enum JsonRequest {
     PublishNativeCalls,
     Exchanges,
     TaskStream { since: Option<u64> },
+    Tallies { computations: Vec<u64> },
+    TallyAncestors { computation: u64, tasks: Vec<u64> },
     RetireWorkers { workers: Vec<String> },
     Replicate { tasks: Vec<u64>, copies: Option<u32> },
     Rebalance,
@@ -185,6 +187,15 @@ impl Session {
             }
             JsonRequest::Exchanges => Ok(json!(cluster.exchanges().await.map_err(to_message)?)),
             JsonRequest::TaskStream { since } => self.task_stream(since).await.map_err(to_message),
+            JsonRequest::Tallies { computations } => {
+                self.tallies.report(&cluster, &computations).await.map_err(to_message)
+            }
+            JsonRequest::TallyAncestors { computation, tasks } => {
+                // A call that was refused has no task.
+                let futures: Vec<_> = tasks.into_iter().filter_map(|number| self.future(number).ok()).collect();
+                self.tallies.open_for_ancestors(&cluster, computation, &futures).await;
+                Ok(Value::Null)
+            }
             JsonRequest::Restart => Ok(self.restart().await?.into()),
             JsonRequest::RetireWorkers { workers } => {
                 cluster.retire_workers(address::resolve_worker_names(&cluster, &workers)).await.map_err(to_message)?;
