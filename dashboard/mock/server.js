@@ -7,6 +7,7 @@ import { readFile } from "node:fs/promises";
 import { createServer } from "node:http";
 import { fileURLToPath } from "node:url";
 
+import { computations } from "./computations.js";
 import { large } from "./large.js";
 
 const DIST = new URL("../dist/", import.meta.url);
@@ -25,6 +26,8 @@ const SCENARIOS = {
   busy: { workers: 8, threads: 4, tasks: [["flights 2026", 400_000], ["nightly report", 90_000], ["", 96]] },
   short: { workers: 4, threads: 4, tasks: [["brief", 800]], isNew: true },
   trouble: { workers: 5, threads: 4, tasks: [["flights 2026", 200_000], ["train <b>model</b>", 40]] },
+  // A healthy cluster, on which a computation has just failed.
+  notebook: { workers: 2, threads: 4, tasks: [["", 20_000]] },
   large: { workers: 1_000 },
   // Requires the token `0123`.
   locked: { workers: 2, threads: 8, tasks: [] },
@@ -255,7 +258,7 @@ const NATIVE_CALLS = [
   { function: "getter", outcome: "failed", reason: "OSError: <i>path</i>", count: 2 },
 ];
 
-function answer(state, url) {
+function answer(state, url, clientComputations) {
   const path = url.pathname.replace("/api/v1/", "");
   if (path === "overview") return state;
   if (path === "actors") return [{ name: "totals", type_name: "services::Total", node: "alpha", state: "running", restarts: 0, problem: null }];
@@ -264,6 +267,7 @@ function answer(state, url) {
   if (path === "outputs") return Object.values(state.functions).map(({ name, nbytes, finished }) => ({ name, nbytes: Math.round(nbytes / 9), outputs: Math.round(finished / 9) }));
   if (path === "exchanges") return Object.values(state.functions).slice(0, 2).map(({ name, slowest }, at) => ({ task: slowest, name, sources: 200, partitions: 100, partitions_loaded: 100 - 60 * at, nbytes: (4000 - 2400 * at) * MIB, sent: (3000 - 1800 * at) * MIB, spilled: 2500 * MIB, largest: (400 - 355 * at) * MIB, median: 36 * MIB }));
   const hasJobs = Object.keys(state.jobs).length > 0;
+  if (path === "client-computations") return clientComputations;
   if (path === "computations") return hasJobs ? [{ at_ms: state.at_ms, name: "groupby(<i>day</i>).sum", steps: 5, engine_steps: 4, reason: ".dt.to_period: the engine has no periods" }] : [];
   if (path.endsWith("/native-calls")) return NATIVE_CALLS;
   if (path.endsWith("/store-traffic")) return [0, 900].map((age_ms) => ({ at_ms: state.at_ms - age_ms, ...STORE_TRAFFIC }));
@@ -299,6 +303,7 @@ function answer(state, url) {
  */
 export async function start(scenario, { port = 0, token, speed = 1, workers = SCENARIOS[scenario].workers } = {}) {
   const { state, step, resume } = scenario === "large" ? large(workers, numbers(7)) : simulation(scenario);
+  const started_ms = state.at_ms;
   const viewers = new Set();
   const isBehind = () => viewers.size === 0 || [...viewers].some((viewer) => viewer.writableNeedDrain);
   const send = (response, event, data) => response.write(`event: ${event}\ndata: ${JSON.stringify(data)}\n\n`);
@@ -329,7 +334,7 @@ export async function start(scenario, { port = 0, token, speed = 1, workers = SC
         viewers.add(response);
         return request.on("close", () => viewers.delete(response));
       }
-      const value = answer(state, url);
+      const value = answer(state, url, computations(scenario, state.at_ms, started_ms));
       return value ? json(200, value) : json(400, { error: "this is not a task's id: write it as JOB.INDEX, such as 7.12" });
     }
     const types = { "/": "text/html", "/app.js": "text/javascript", "/app.css": "text/css" };

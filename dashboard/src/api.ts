@@ -22,6 +22,39 @@ export interface Recorded {
   is_partial: boolean;
 }
 
+/** One `compute`, `persist`, `sql` or `map` of a Python client. The counts are null if its tasks were not counted. */
+export interface ClientComputation {
+  at_ms: number;
+  client: string;
+  is_stale: boolean;
+  number: number;
+  name: string;
+  kind: string;
+  started_ms: number;
+  seconds: number;
+  outcome: string;
+  tasks: number | null;
+  finished_tasks: number | null;
+  failed_tasks: number | null;
+  is_exact: boolean;
+  seconds_left: number | null;
+  functions: FunctionTime[];
+  error: ErrorSummary | null;
+}
+
+export interface FunctionTime {
+  name: string;
+  tasks: number;
+  finished_tasks: number;
+  seconds: number;
+}
+
+export interface ErrorSummary {
+  type: string;
+  message: string;
+  traceback: { file: string; line: number | null; function: string }[];
+}
+
 /** A computation of a data frame. `reason` names the first step that ran as Python tasks. */
 export interface Computation {
   at_ms: number;

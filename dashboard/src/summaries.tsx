@@ -9,11 +9,11 @@ const SUMMARIES_MS = 2_000;
 const COMPUTATIONS_SHOWN = 20;
 const RUNS_SHOWN = 5;
 
-export function Computations() {
+export function DataFrames() {
   const all = useAnswer<Computation[]>("api/v1/computations", SUMMARIES_MS) ?? [];
   if (all.length === 0) return null;
   return (
-    <Card title="Data frames" note="computations, latest first">
+    <Card title="Data frames" note="where their steps ran, latest first">
       <div class="scroll">
         <table>
           <thead>

@@ -41,6 +41,17 @@ fn task() -> TaskId {
     TaskId::new(JobId(7), 12)
 }
 
+fn failed_computation() -> Value {
+    let function = json!({"name": "count", "tasks": 3, "finished_tasks": 1, "seconds": 0.5});
+    let frame = json!({"file": "analysis.py", "line": 4, "function": "count"});
+    let error = json!({"type": "OSError", "message": "no such file", "traceback": [frame]});
+    json!({
+        "number": 1, "name": "analysis.py:12", "kind": "compute", "started_ms": 1, "seconds": 1.5,
+        "outcome": "failed", "tasks": 3, "finished_tasks": 1, "failed_tasks": 1, "is_exact": true,
+        "seconds_left": null, "functions": [function], "error": error
+    })
+}
+
 #[async_trait]
 impl DashboardSource for FakeCluster {
     fn status(&self) -> NodeStatus {
@@ -102,7 +113,9 @@ impl DashboardSource for FakeCluster {
 
     async fn last_events(&self, _: &str, _: u64) -> Result<Vec<LoggedEvent>, SourceError> {
         let run = |tasks| json!({"run": "a", "journal": "j", "tasks": tasks, "resumed_tasks": 1, "notes": []});
-        let messages = [run(2), run(3), json!({"name": "sum", "steps": 2, "engine_steps": 2}), json!("other")];
+        let steps = json!({"name": "sum", "steps": 2, "engine_steps": 2});
+        let computations = json!({"client": "a", "computations": [failed_computation()]});
+        let messages = [run(2), run(3), steps, json!("other"), computations];
         let event = |(number, message): (u64, Value)| LoggedEvent {
             number,
             at: UNIX_EPOCH + Duration::from_millis(number),
@@ -387,6 +400,16 @@ async fn logs_are_read_without_a_leader() {
 async fn a_run_has_only_its_latest_summary() {
     let text = get(&dashboard().await, "/api/v1/resumed-runs").await.1;
     assert_eq!(text, r#"[{"at_ms":2,"run":"a","journal":"j","tasks":3,"resumed_tasks":1,"notes":[]}]"#);
+}
+
+#[tokio::test]
+async fn a_computation_has_the_fields_that_its_client_has_published() {
+    let text = get(&dashboard().await, "/api/v1/client-computations").await.1;
+    let mut expected = failed_computation();
+    expected["at_ms"] = json!(5);
+    expected["client"] = json!("a");
+    expected["is_stale"] = json!(false);
+    assert_eq!(serde_json::from_str::<Value>(&text).unwrap(), json!([expected]));
 }
 
 #[tokio::test]

@@ -1,10 +1,11 @@
-import type { Job, Overview, Worker } from "../api";
+import type { ClientComputation, Job, Overview, Worker } from "../api";
+import { Computations, isRunning, useComputations } from "../computations";
 import { bytes, count, duration, percent, precise, shortName, things, time } from "../format";
 import { done, remaining, unfinished } from "../model";
 import { Card, Chart, Legend, Progress } from "../parts";
 import { type Query, queriesOf, queryOf } from "../queries";
 import { similar } from "../similar";
-import { Computations, ResumedRuns } from "../summaries";
+import { DataFrames, ResumedRuns } from "../summaries";
 
 interface Concern {
   level: "error" | "warning";
@@ -14,11 +15,13 @@ interface Concern {
 
 /** The free disk space below which a warning is shown. */
 const DISK_SHORT = 2 ** 30;
+/** How long a failure stays among the concerns. */
+const FAILURE_AGE_MS_MAX = 5 * 60_000;
 const QUERIES_SHOWN = 10;
 const STAGES_SHOWN = 30;
 
 /** Everything that may need a person's attention, the worst first. */
-export function concerns(data: Overview): Concern[] {
+function concerns(data: Overview, computations: ClientComputation[]): Concern[] {
   const all: Concern[] = [];
   const { cluster } = data;
   const workers = Object.values(data.workers);
@@ -45,6 +48,8 @@ export function concerns(data: Overview): Concern[] {
     const text = full.length === 1 ? `The disk of ${named(full)} has ${bytes(least)}` : `The disks of ${named(full)} have ${bytes(least)} or little more`;
     all.push({ level: "warning", text: `${text} left for outputs.`, link: "#/memory" });
   }
+  const failure = recentFailure(data, computations);
+  if (failure) all.push(failure);
   for (const [id, job] of jobs.filter(([, job]) => job.counts.erred > 0)) {
     all.push({ level: "error", text: `${things(job.counts.erred, "task")} of ${title(id, job)} failed.`, link: "#/waiting" });
   }
@@ -52,6 +57,29 @@ export function concerns(data: Overview): Concern[] {
     all.push({ level: "warning", text: `No worker may run ${things(job.counts.no_worker, "task")} of ${title(id, job)}.`, link: "#/waiting" });
   }
   return all.sort((one, other) => Number(other.level === "error") - Number(one.level === "error"));
+}
+
+/** The latest failed computation, or else the latest failed task that no job shows any more. */
+function recentFailure(data: Overview, computations: ClientComputation[]): Concern | undefined {
+  const isRecent = ({ at_ms }: { at_ms: number }) => data.at_ms - at_ms < FAILURE_AGE_MS_MAX;
+  const [latest, ...earlier] = computations.filter(({ outcome }) => outcome === "failed").filter(isRecent);
+  if (latest) {
+    const cause = latest.error ? ` with ${latest.error.type}` : "";
+    const others = earlier.length > 0 ? ` ${things(earlier.length, "other")} failed shortly before.` : "";
+    return { level: "error", text: `The computation at ${latest.name} failed${cause} at ${time(latest.at_ms)}.${others}` };
+  }
+  const event = data.events.findLast(({ level, task }) => level === "error" && task);
+  const isShownByJob = Object.values(data.jobs).some((job) => job.counts.erred > 0);
+  if (!event || !isRecent(event) || isShownByJob) return undefined;
+  return { level: "warning", text: `A task failed at ${time(event.at_ms)}.`, link: "#/events" };
+}
+
+/** What is running, in a sentence. A client's job lasts as long as the client, so its computations say more. */
+function activity(jobs: Job[], computations: ClientComputation[]): string {
+  const runningComputations = computations.filter(isRunning).length;
+  const running = runningComputations || jobs.filter((job) => unfinished(job.counts) > 0).length;
+  if (running === 0) return "No job is running.";
+  return `${things(running, runningComputations > 0 ? "computation" : "job")} ${running === 1 ? "is" : "are"} running.`;
 }
 
 /** The names of some workers, or their number if they are many. */
@@ -69,8 +97,8 @@ export function OverviewPage({ data }: { data: Overview }) {
   const threads = workers.reduce((sum, worker) => sum + worker.threads, 0);
   const limit = workers.reduce((sum, worker) => sum + worker.memory_limit, 0);
   const cores = workers.reduce((sum, worker) => sum + (worker.vitals?.cpu_percent ?? 0), 0) / 100;
-  const running = jobs.filter(([, job]) => unfinished(job.counts) > 0);
-  const all = concerns(data);
+  const computations = useComputations();
+  const all = concerns(data, computations ?? []);
   const failures = similar(data.events.filter((event) => event.level === "error" && event.task)).slice(0, 5);
   const last = data.history.at(-1);
   return (
@@ -86,7 +114,9 @@ export function OverviewPage({ data }: { data: Overview }) {
         </ul>
       ) : (
         <p class="notice good">
-          All is well. {running.length > 0 ? `${things(running.length, "job")} ${running.length === 1 ? "is" : "are"} running.` : "No job is running."}
+          {/* Until the computations have arrived, one of them may have failed. */}
+          {computations && "All is well. "}
+          {activity(Object.values(data.jobs), computations ?? [])}
         </p>
       )}
       <dl class="figures">
@@ -119,6 +149,7 @@ export function OverviewPage({ data }: { data: Overview }) {
           <dd>{cores < 10 ? precise(cores) : count(cores)}</dd>
         </div>
       </dl>
+      <Computations all={computations ?? []} />
       <Card title="Jobs">
         {jobs.length === 0 ? (
           <p class="quiet">
@@ -138,7 +169,7 @@ export function OverviewPage({ data }: { data: Overview }) {
       </Card>
       <ResumedRuns />
       <Queries all={jobs.flatMap(([id, job]) => queriesOf(id, job))} />
-      <Computations />
+      <DataFrames />
       <div class="columns">
         <Card title="Throughput">
           <Chart history={data.history} unit="count" lines={[{ label: "tasks per second", value: (sample) => sample.rate, colour: "--accent", isFilled: true }]} />
@@ -210,8 +241,8 @@ function JobRow({ id, job, threads }: { id: string; job: Job; threads: number })
 
 function Queries({ all }: { all: Query[] }) {
   if (all.length === 0) return null;
-  const isRunning = (query: Query) => Number(unfinished(query.counts) > 0);
-  all.sort((one, other) => isRunning(other) - isRunning(one));
+  const isUnfinished = (query: Query) => Number(unfinished(query.counts) > 0);
+  all.sort((one, other) => isUnfinished(other) - isUnfinished(one));
   return (
     <Card title="SQL queries" note="running queries show their stages">
       <ul class="jobs queries">

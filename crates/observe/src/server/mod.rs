@@ -26,6 +26,7 @@ use crate::names::local_host_names;
 use crate::source::{ClusterHandle, ClusterSource, DashboardSource, FaultToleranceFn, SourceError};
 use crate::watcher::Watcher;
 
+mod computations;
 mod handlers;
 mod largest;
 mod live;
@@ -185,6 +186,7 @@ fn router(server: Arc<ServerState>) -> Router {
         .route("/api/v1/outputs", get(handlers::outputs))
         .route("/api/v1/outputs/largest", get(largest::largest))
         .route("/api/v1/exchanges", get(handlers::exchanges))
+        .route("/api/v1/client-computations", get(computations::client_computations))
         .route("/api/v1/computations", get(summaries::computations))
         .route("/api/v1/resumed-runs", get(summaries::resumed_runs))
         .route("/api/v1/logs", get(nodes::logs))

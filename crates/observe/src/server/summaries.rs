@@ -23,15 +23,15 @@ const STORE_TRAFFIC_TOPIC: &str = "starling.python.store-traffic";
 /// A worker publishes its traffic every 3 to 4 s. If it is so far behind the others, it has had none since.
 const STORE_TRAFFIC_AGE_MS_MAX: u64 = 5_000;
 /// The number of events that are read from the end of a topic.
-const EVENTS_MAX: u64 = 100;
+pub(super) const EVENTS_MAX: u64 = 100;
 /// The same for a topic to which each worker logs. A topic keeps no more.
 const WORKER_EVENTS_MAX: u64 = 1_000;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Timestamped<T> {
-    at_ms: u64,
+    pub(super) at_ms: u64,
     #[serde(flatten)]
-    summary: T,
+    pub(super) summary: T,
 }
 
 /// A computation of a data frame.
@@ -150,7 +150,7 @@ pub(super) async fn resumed_runs(
 }
 
 /// The summaries in these events, latest first. Any client may log to a topic, so other messages are ignored.
-fn decode<T: DeserializeOwned>(events: Vec<LoggedEvent>) -> Vec<Timestamped<T>> {
+pub(super) fn decode<T: DeserializeOwned>(events: Vec<LoggedEvent>) -> Vec<Timestamped<T>> {
     let decode_event = |event: LoggedEvent| {
         let summary = serde_json::from_str(event.value.get("starling.python")?.get(0)?.as_str()?).ok()?;
         let at_ms = u64::try_from(event.at.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()?;
