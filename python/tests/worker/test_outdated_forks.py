@@ -116,3 +116,15 @@ def test_a_fork_with_a_subprocess_stays(client):
 
     [service] = client.run(start_service).values()
     assert psutil.Process(service).status() != psutil.STATUS_ZOMBIE
+
+
+def test_the_forks_that_ran_the_call_are_replaced_before_their_first_task(client):
+    [first_process] = client.run(lambda: set_mode() or os.getpid()).values()
+    assert client.submit(describe).result() == {"mode": "fast", "version": 1, "is_forked": False}
+    assert first_process not in client.run_once(os.getpid).values()
+
+
+def test_a_replaced_fork_does_not_tear_its_plugin_down(client, tmp_path):
+    client.register_plugin(SetsMode(tmp_path / "torn-down"))
+    assert client.submit(describe).result()["mode"] == "fast"
+    assert not (tmp_path / "torn-down").exists()
