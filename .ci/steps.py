@@ -291,10 +291,10 @@ OPTIONAL = [
     ),
     Step(
         "newest-versions",
-        "Python's tests with Python 3.14 and the newest Dask, pandas and xarray",
+        "Python's tests with Python 3.14 and the newest Dask, pandas, xarray, Zarr, flox and s3fs",
         "python/versions/check newest",
         needs=FULL,
-        paths=(*VERSION_PATHS, "python/starling"),
+        paths=(*VERSION_PATHS, "python/starling", "python/tests/blocks"),
     ),
     Step(
         "htcondor",
