@@ -20,7 +20,7 @@ class _Target(NamedTuple):
 
     key: str
     """That of its patch."""
-    blocking_name: str | None = None
+    blocking_key: str | None = None
     """For a method of a file: the key of the one that fsspec has derived from it."""
 
 
@@ -44,8 +44,8 @@ def install() -> None:
     """For a worker process."""
     for target in TARGETS:
         decorators: dict[str, patching.Decorator] = {target.key: functools.partial(_with_hedging, target=target)}
-        if target.blocking_name is not None:
-            decorators[target.blocking_name] = functools.partial(_derive_blocking, target)
+        if target.blocking_key is not None:
+            decorators[target.blocking_key] = functools.partial(_derive_blocking, target)
         patching.replace_together(decorators)
 
 
@@ -60,8 +60,8 @@ def _with_hedging(original: _Read, target: _Target) -> _Read:
 
     @functools.wraps(original)
     async def read(self: Any, *args: object, **kwargs: object) -> object:
-        source = self if target.blocking_name is None else self.fs
-        path = next(iter(args), kwargs.get("url")) if target.blocking_name is None else self.path
+        source = self if target.blocking_key is None else self.fs
+        path = next(iter(args), kwargs.get("url")) if target.blocking_key is None else self.path
         request = functools.partial(original, self, *args, **kwargs)
         # The wait for the limit is no stall.
         return await limited(lambda: hedged(request, source, target), source, path=path)
