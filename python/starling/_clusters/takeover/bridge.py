@@ -161,8 +161,13 @@ class _Bridge:
 
     async def _poll(self, comm: Any) -> None:
         settings = self._settings
-        hello = {"id": settings.id, "release": list(self._release), "secret": self._secret, "lease": settings.lease}
-        hello["imports"] = settings.imports._asdict()
+        hello = {
+            "id": settings.id,
+            "release": list(self._release),
+            "secret": self._secret,
+            "lease": settings.lease,
+            "imports": settings.imports._asdict(),
+        }
         self._is_connected = True
         status = await ask(comm, hello)
         while not status["failure"]:
