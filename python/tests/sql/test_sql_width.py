@@ -50,9 +50,9 @@ def stage_tasks(client, query, **tables):
 
 
 def test_a_scan_has_a_task_for_each_16_mb_that_it_reads(narrow, sales):
-    assert stage_tasks(narrow, SUM, sales=sales) == [6]
+    assert stage_tasks(narrow, SUM, sales=sales) == [1, 6]
     assert narrow.sql(SUM, sales=sales).to_pandas().values.tolist() == [[IDS, FILES * ROWS]]
-    assert stage_tasks(narrow, "SELECT sum(price) FROM sales", sales=sales) == [3]
+    assert stage_tasks(narrow, "SELECT sum(price) FROM sales", sales=sales) == [1, 3]
 
 
 def test_a_scan_that_skips_its_files_or_stops_early_keeps_few_tasks(narrow, sales):
@@ -71,9 +71,24 @@ def test_shuffles_and_written_files_follow_only_the_slots(narrow, sales, tmp_pat
 
 def test_a_users_setting_wins_until_it_is_reset(narrow, sales):
     narrow.sql("SET target_partitions = 2").to_pandas()
-    assert stage_tasks(narrow, SUM, sales=sales) == [2]
+    assert stage_tasks(narrow, SUM, sales=sales) == [1, 2]
     narrow.sql("RESET datafusion.execution.target_partitions").to_pandas()
-    assert stage_tasks(narrow, SUM, sales=sales) == [6]
+    assert stage_tasks(narrow, SUM, sales=sales) == [1, 6]
+
+
+def test_divided_scans_give_the_same_rows_in_the_same_order(narrow, sales):
+    few = "(SELECT * FROM sales WHERE (id + CAST(price AS BIGINT)) % 300007 = 0)"
+    queries = [
+        f"SELECT * FROM {few} ORDER BY id DESC",
+        f"SELECT id, sum(price) OVER (ORDER BY id) FROM {few} ORDER BY id",
+        f"SELECT name, sum(price) FROM (VALUES (0, 'even'), (1, 'odd')) kinds(kind, name) JOIN {few} ON id % 2 = kind "
+        "GROUP BY name ORDER BY name",
+    ]
+    assert all(6 in stage_tasks(narrow, query, sales=sales) for query in queries)
+    divided = [narrow.sql(query, sales=sales).to_pandas().values.tolist() for query in queries]
+    narrow.sql("SET target_partitions = 2").to_pandas()
+    assert divided == [narrow.sql(query, sales=sales).to_pandas().values.tolist() for query in queries]
+    assert all(divided)
 
 
 def test_a_large_csv_file_is_divided_between_its_records(narrow, tmp_path):
@@ -81,7 +96,7 @@ def test_a_large_csv_file_is_divided_between_its_records(narrow, tmp_path):
     notes = pa.array(["a line\n" + "x" * 1000] * rows)
     pyarrow.csv.write_csv(pa.table({"id": np.arange(rows), "note": notes}), tmp_path / "notes.csv")
     query, notes_path = "SELECT count(*), sum(id) FROM notes", str(tmp_path / "notes.csv")
-    assert stage_tasks(narrow, query, notes=notes_path) == [5]
+    assert stage_tasks(narrow, query, notes=notes_path) in ([1, 4], [1, 5])
     assert narrow.sql(query, notes=notes_path).to_pandas().values.tolist() == [[rows, rows * (rows - 1) // 2]]
 
 

@@ -3,8 +3,9 @@
 import os
 import time
 
+import psutil
 import pytest
-from waiting import TIMEOUT_SECONDS
+from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, KilledWorker
 
@@ -54,19 +55,21 @@ def test_a_fork_that_grows_is_killed(forks):
 
 
 def test_pages_that_forks_overwrite_count_for_each(forks, tmp_path):
-    def overwrite(log):
+    def overwrite(log, done):
         import ballast
 
         with log.open("a") as file:
-            file.write("started\n")
-        while len(log.read_text().splitlines()) < 4:
+            file.write(f"{os.getpid()}\n")
+        while len(log.read_text().split()) < 4:
             time.sleep(0.05)
         memoryview(ballast.data)[::4096] = b"y" * len(range(0, len(ballast.data), 4096))
-        # A fifth start is the repetition of a task whose process was killed.
-        while len(log.read_text().splitlines()) < 5:
+        while not done.exists():
             time.sleep(0.05)
 
-    futures = forks.map(overwrite, [tmp_path / "log"] * 4, pure=False)
-    for future in futures:
-        future.result(TIMEOUT_SECONDS)
-    assert len((tmp_path / "log").read_text().splitlines()) > 4
+    log, done = tmp_path / "log", tmp_path / "done"
+    log.touch()
+    futures = forks.map(overwrite, [log] * 4, done=done, pure=False)
+    # Four copies exceed the limit, although no resident size has changed.
+    until(lambda: not all(psutil.pid_exists(int(process)) for process in log.read_text().split()))
+    done.touch()
+    assert forks.gather(futures) == [None] * 4
