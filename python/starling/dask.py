@@ -27,7 +27,7 @@ from starling._dask_compat.array_layers import find_arrays, find_arrays_of
 from starling._dask_hooks.memory_stores import refuse_postponed_writes
 from starling._diagnostics import versions
 from starling._frames import hooks as frame_hooks
-from starling._graph import repetition
+from starling._graph import error_notes, failed_graph, repetition
 from starling._graph.graph import Item, TaskGraph
 from starling._graph.graph import layer_of as _name_of
 from starling._graph.options import with_annotations
@@ -94,7 +94,8 @@ def _get(client: Client, dsk: Any, keys: Any, sync: bool, options: Mapping[str, 
             return client.gather(futures, asynchronous=False)[0] if sync else futures[0]
     except (ClusterLost, FutureCancelledError):
         raise
-    except Exception:
+    except Exception as error:
+        error_notes.record_failure(client._session, error, dsk, lowered)
         if futures:
             versions.wait_for_first_comparison(client._session)
         raise
@@ -203,6 +204,8 @@ def _submit_lowered(
     """Submits the tasks that the keys need, and returns their futures. For `keeps_futures`, see :class:`TaskGraph`."""
     options, wanted = with_annotations(options), dict.fromkeys(flatten([lowered.keys]))
     refuse_postponed_writes(lowered.graph)
+    if keeps_futures and not client._session.has_futures_of_writes:
+        client._session.has_futures_of_writes = failed_graph.has_known_write(lowered.graph)
     client._check_task_timeout(options.get("task_timeout") or lowered.annotations.get("task_timeout") or None)
     # After fusion, the keys no longer show whether the user named a layer.
     has_named_layer = not all(map(has_token, lowered.layer_names))

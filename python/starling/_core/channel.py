@@ -14,7 +14,7 @@ import select
 import threading
 import weakref
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
 from starling._core.background_warnings import show_warning
@@ -23,10 +23,13 @@ from starling._core.finishing_calls import FinishingCalls
 from starling._core.large_errors import LargeErrors
 from starling._core.latch import Latch
 from starling._core.rpc_request import RpcRequest
-from starling._core.task import FINISHED, LOST, PENDING, Failure, Fetch, Task
+from starling._core.task import FINISHED, LOST, PENDING, Failure, Fetch, RaisedFailure, Task
 from starling._protocol import error_format, wire
 from starling._protocol.task_keys import TaskKeys
 from starling._protocol.wire import Connection, Frame, Value
+
+if TYPE_CHECKING:
+    from starling._graph.failed_graph import FailedGraph
 
 _COMPLETION_KINDS: Final = (wire.VALUE, wire.ENDED, wire.FAILED)
 _OUTSIDE_OF_TASKS: Final = contextlib.nullcontext()
@@ -50,6 +53,10 @@ class Channel:
         self._awaited: dict[int, threading.Event | Latch] = {}
         self.failures = 0
         """The number of times that a task has failed or was cancelled."""
+        self.last_failure: RaisedFailure | FailedGraph | None = None
+        """For `Client.debug`."""
+        self.has_futures_of_writes = False
+        """True once the user has got futures of a Dask graph with a known write."""
         self._failure_waiters: set[Latch] = set()
         self._close_reason: Failure | None = None
         self._is_forked = False
@@ -162,7 +169,9 @@ class Channel:
 
     def _failure_of(self, task: Task, body: bytes) -> Failure:
         failure = Failure.of(body)
-        if failure.reason in (errors.WORKERS_LOST, errors.PROCESS_ENDED):
+        if failure.reason == errors.RAISED or failure.has_killed_process:
+            failure.task = weakref.ref(task)
+        if failure.has_killed_process:
             dependent, _, key = self._cause
             failure.key = key if dependent == task.number and key is not None else task.key
         if location := error_format.location_of(failure.pickled):

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import struct
+import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling import errors
+from starling._core import origin_notes
 from starling._core.latch import Latch
 from starling._protocol import error_format, exception_pickles, serialization, wire
 from starling._protocol.wire import Buffer, Received
@@ -28,15 +30,27 @@ _UNCUT_IS_LOST: Final = (
 )
 
 
+class RaisedFailure(NamedTuple):
+    """A failure whose exception the program has got. It keeps neither alive."""
+
+    task: weakref.ref[Task]
+    key: Any
+    """That of the task or step that has failed first, if it is known."""
+    has_killed_process: bool
+    error_id: int
+
+
 class Failure:
     """The reason why a task has no result."""
 
-    __slots__ = ("key", "load_uncut", "pickled", "reason", "text")
+    __slots__ = ("key", "load_uncut", "pickled", "reason", "task", "text")
 
     def __init__(self, reason: int, text: str, pickled: bytes = b"") -> None:
         self.reason, self.text, self.pickled = reason, text, pickled
         self.key: Any = None
         """The key of the task that has killed its workers, if that is the reason."""
+        self.task: weakref.ref[Task] | None = None
+        """Set if a function has raised, or has killed its process."""
         self.load_uncut: Callable[[], bytes | None] | None = None
         """Set if `pickled` is cut. It waits for the rest: see `large_errors.py`."""
 
@@ -50,12 +64,22 @@ class Failure:
     def status(self) -> str:
         return {errors.CANCELLED: CANCELLED, errors.CLUSTER_LOST: LOST}.get(self.reason, ERROR)
 
+    @property
+    def has_killed_process(self) -> bool:
+        return self.reason in (errors.WORKERS_LOST, errors.PROCESS_ENDED)
+
     def exception(self) -> BaseException:
         """A new exception object each time, since raising one changes it."""
         uncut = self.load_uncut() if self.load_uncut else None
         error = error_format.unpack(self.reason, self.text, self.pickled, uncut_records=uncut)
         if self.load_uncut and uncut is None:
             exception_pickles.add_note(error, _UNCUT_IS_LOST)
+        task_key = error_format.key_of(self.pickled) if self.key is None else self.key
+        # Only the key of a block or a partition says more than the traceback.
+        if self.pickled and isinstance(task_key, tuple):
+            origin_notes.add_note(error, task_key)
+        if self.task is not None and (task := self.task()) is not None:
+            task._session.last_failure = RaisedFailure(self.task, task_key, self.has_killed_process, id(error))
         if self.key is not None and isinstance(error, errors.KilledWorker):
             error.task = self.key
         return error

@@ -1,13 +1,14 @@
 """The bytes in which a task's exception travels through the cluster, which drops more than 17 KiB of them.
 
-They have up to three parts:
+They have up to four parts:
 
 1. The *chain*: a pickle of the exception, its traceback entries and the chain of its cause. Releases up to 0.3.0 write
    only this, and ignore what follows.
 2. The records of `exception_records.py`, compressed with the chain as the dictionary, so that repeating it is cheap.
 3. If those had to be cut to fit: the location of the uncut records, which the worker keeps in a file.
+4. The pickle of the task's key, or of that of its failed step.
 
-The last two end with their length and a marker.
+The last three end with their length and a marker.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ import struct
 import traceback
 import zlib
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from starling import errors
 from starling._protocol import exception_pickles, exception_records, plain_pickles, tracebacks
@@ -51,6 +52,8 @@ _COMPRESSION_STEP_BYTES: Final = 4 * _KIB
 _TRAILER: Final = struct.Struct("<Ic")
 _RECORDS_MARKER: Final = b"D"
 _LOCATION_MARKER: Final = b"F"
+_KEY_MARKER: Final = b"K"
+_KEY_BYTES_MAX: Final = 512
 CONTROL_ESCAPES: Final = {
     code: f"\\u{code:04x}" for code in [*range(0x20), *range(0x7F, 0xA0)] if chr(code) not in "\n\t"
 }
@@ -93,12 +96,30 @@ def pack(error: BaseException, store: Callable[[bytes], Location | None] | None 
 
 def location_of(packed: bytes) -> Location | None:
     """Where the uncut records are, if those in `packed` are cut."""
-    if encoded := _split_trailer(packed, _LOCATION_MARKER)[1]:
+    if encoded := _split_trailer(_without_key(packed), _LOCATION_MARKER)[1]:
         with contextlib.suppress(TypeError, ValueError):
             worker, name, nbytes = json.loads(encoded)[:3]
             if isinstance(nbytes, int) and 0 < nbytes <= RECORDS_BYTES_MAX:
                 return Location(str(worker), str(name), nbytes)
     return None
+
+
+def with_key(packed: bytes, key: object) -> bytes:
+    """Appends a key of built-in types, unless it is too long."""
+    pickled = pickle.dumps(key, 5)
+    return packed + _trailer(pickled, _KEY_MARKER) if len(pickled) <= _KEY_BYTES_MAX else packed
+
+
+def key_of(packed: bytes) -> Any:
+    """The key of :func:`with_key`, or `None`."""
+    if pickled := _split_trailer(packed, _KEY_MARKER)[1]:
+        with contextlib.suppress(plain_pickles.NotPlainError):
+            return plain_pickles.loads(pickled)
+    return None
+
+
+def _without_key(packed: bytes) -> bytes:
+    return _split_trailer(packed, _KEY_MARKER)[0]
 
 
 def _unpickle(pickled: bytes, text: str) -> BaseException:
@@ -145,7 +166,7 @@ def _append_records(chain: bytes, records: bytes) -> bytes | None:
 
 
 def _records_in(packed: bytes) -> list[Record]:
-    chain, compressed = _split_trailer(_split_trailer(packed, _LOCATION_MARKER)[0], _RECORDS_MARKER)
+    chain, compressed = _split_trailer(_split_trailer(_without_key(packed), _LOCATION_MARKER)[0], _RECORDS_MARKER)
     if not compressed:
         return _records_of_chain(chain)
     return exception_records.loads(zlib.decompressobj(zdict=chain).decompress(compressed, RECORDS_BYTES_MAX))

@@ -75,6 +75,9 @@ class FusedSteps:
             task_keys.steps_by_thread[thread] = step.key
             try:
                 outputs[step.key] = _run_node(routed(_load(step.pieces)), values)
+            except BaseException:
+                task_keys.failed_steps[thread] = step.key
+                raise
             finally:
                 task_keys.steps_by_thread.pop(thread, None)
             values.clear()
@@ -113,6 +116,10 @@ def run_template(
         try:
             for call_list, values in zip(chain, variables, strict=True):
                 inputs = [run_calls(call_list, values, inputs)]
+        except BaseException:
+            if len(steps) > 1:
+                task_keys.failed_steps[thread] = (name, *index)
+            raise
         finally:
             step_keys.pop(thread, None)
         outputs[number] = inputs.pop()
@@ -146,6 +153,7 @@ def run_steps(steps: Sequence[WiredStep], values: dict[int, Any], copied_bytes_m
     first_result = len(values)
     thread = task_thread()
     report_step = task_keys.step_reporter()
+    step = steps[0]
     try:
         for number, step in enumerate(steps, first_result):
             if report_step:
@@ -160,6 +168,10 @@ def run_steps(steps: Sequence[WiredStep], values: dict[int, Any], copied_bytes_m
                 values[number] = to_owned([values.pop(number)])
             if step.settles and not _is_contiguous_array(values[number]):
                 _isolate(values, number, copied_bytes_max)
+    except BaseException:
+        # Among branches, the key is that of the unknown function, which may take the blocks of several reads.
+        task_keys.failed_steps[thread] = None if step.reads_source else step.key
+        raise
     finally:
         task_keys.steps_by_thread.pop(thread, None)
 

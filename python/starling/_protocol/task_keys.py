@@ -53,6 +53,8 @@ calls_by_thread: Final[dict[int, list[Any]]] = {}
 """The call of each running task, followed by its key once that is decoded, which copies the call."""
 steps_by_thread: Final[dict[int, Any]] = {}
 """The key of the current step of each running fused task."""
+failed_steps: Final[dict[int, Any]] = {}
+"""The key of the step that has raised in a fused task, or `None` if it has none, until the slot reports the error."""
 report_step: Callable[[], None] | None = None
 """Set in a worker: tells the node that the task on this thread begins its next step."""
 
@@ -208,3 +210,13 @@ def running_keys(thread: int) -> tuple[Any, Any]:
         entry.append(key_and_options(entry[0])[0])
     key = entry[1]
     return key, steps_by_thread.get(thread, key)
+
+
+def take_failed_key(thread: int) -> Any:
+    """The key of the task or step that has just raised on a thread, in built-in types. `None` if it is unknown."""
+    if thread in failed_steps:
+        return _builtin_key(failed_steps.pop(thread))
+    # The call may have failed because it cannot be read.
+    with contextlib.suppress(Exception):
+        return _builtin_key(running_keys(thread)[0])
+    return None

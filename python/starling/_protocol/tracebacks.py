@@ -56,6 +56,11 @@ def build(entries: Sequence[Entry]) -> types.TracebackType | None:
     return traceback
 
 
+def is_rebuilt(frame: types.FrameType) -> bool:
+    """True for a frame of :func:`build`, and false for one of the code that has raised the exception again."""
+    return "__spec__" not in frame.f_globals and frame.f_code.co_code == _template.__code__.co_code
+
+
 def _is_internal(filename: str) -> bool:
     # The functions in `_testing` are tasks.
     return filename.startswith(_PACKAGE_DIRECTORY) and not filename.startswith(_PACKAGE_DIRECTORY + "_testing")

@@ -21,13 +21,17 @@ _MESSAGE_BYTES_MAX: Final = 8000
 """With the mark of a cut, this is less than the 8 KiB of which the scheduler keeps only the beginning."""
 _DEBUGGER_ADVICE: Final = (
     "the task has reached breakpoint() or another debugger, but a worker has no terminal: remove that call, or run the "
-    "task in your own process with client.recreate_error_locally(future) or compute(scheduler='synchronous')"
+    "task in your own process with client.debug()"
 )
 
 
-def raised_frame(number: int, error: BaseException, name: str = "a call", reschedule: bytes = b"") -> bytes:
+def raised_frame(
+    number: int, error: BaseException, name: str = "a call", reschedule: bytes = b"", key: object = None
+) -> bytes:
     """Builds the RAISED frame for a failed task or call, and logs the failure, unless the task is rescheduled."""
     text, pickled = error_format.pack(_for_client(error), error_files.store)
+    if key is not None:
+        pickled = error_format.with_key(pickled, key)
     if not reschedule:
         events.current().log_line("ERROR", f"{name} has failed: {text}")
     message = cut_middle(text.encode(errors="replace"), _MESSAGE_BYTES_MAX)

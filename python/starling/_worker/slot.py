@@ -280,7 +280,8 @@ class Slot:
             if thread in self._uses:
                 self._uses[thread][-1].explain(error)
             name = call_format.name_of(functions_by_thread[thread])
-            return raised_frame(number, error, name, reschedule_request(error, whole_call)), -1
+            key = task_keys.take_failed_key(thread)
+            return raised_frame(number, error, name, reschedule_request(error, whole_call), key), -1
         finally:
             if recording is not None:
                 recording.close()

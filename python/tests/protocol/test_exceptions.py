@@ -133,5 +133,5 @@ def test_a_breakpoint_says_what_to_do(client: Client) -> None:
     error = client.submit(inspect_rows).exception()
     assert isinstance(error, starling.TaskError)
     assert "breakpoint()" in str(error)
-    assert "recreate_error_locally" in str(error)
+    assert "client.debug()" in str(error)
     assert traceback.extract_tb(error.__traceback__)[-1].name == "inspect_rows"

@@ -8,12 +8,12 @@ import warnings
 from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Any, cast
 
-from starling._client import recreation
+from starling._client import debug, recreation
 from starling._core import addresses
 from starling._core.client_base import ClientBase
 from starling._core.durations import seconds
 from starling._core.event_loop import awaitable
-from starling._core.task import ERROR, PENDING
+from starling._core.task import ERROR, PENDING, Task
 from starling._diagnostics import profiles
 from starling.future import Future, futures_of, wait_for
 
@@ -211,11 +211,41 @@ class DebuggingMethods(ClientBase):
         Traceback (most recent call last):
         ZeroDivisionError: ...
         """
-        futures = futures_of(future)
-        wait_for(futures, None, len(futures))
-        if (failed := next((each for each in futures if each.status == ERROR), None)) is None:
-            raise ValueError("No errored futures passed: use recreate_task_locally for a task that has not failed")
-        return recreation.run_locally(failed._task, of_cause=True)
+        return recreation.run_locally(_failed_task(future), of_cause=True)
+
+    @awaitable
+    def debug(self, future: Any = None, *, force: bool = False) -> Any:
+        """Calls the function that has failed last in this process, with the same inputs. It normally raises again, and
+        then `%debug` or `pdb.pm()` shows its local variables.
+
+        The cluster computes the inputs again. So your other functions run again for them, and unseeded random values
+        differ. If an input fails, this calls that function instead.
+
+        Parameters
+        ----------
+        future
+            A future or persisted collection that has failed. The default is the last error that the program has got.
+        force
+            True to go on if the task has killed its process, or if it or its inputs include a known write such as
+            `to_zarr`. Once the client has had futures of such a write, any future may have it as an input.
+
+        Raises
+        ------
+        ValueError
+            No task has failed, its inputs are gone, or it needs `force`.
+
+        Examples
+        --------
+        >>> import dask, contextlib
+        >>> with contextlib.suppress(ZeroDivisionError):
+        ...     dask.delayed(divmod)(1, 0).compute()
+        >>> client.debug()
+        Traceback (most recent call last):
+        ZeroDivisionError: ...
+        """
+        if future is None:
+            return debug.debug_last_failure(cast("Client", self), force)
+        return debug.debug_task(_failed_task(future), force)
 
     @awaitable
     def restart_workers(
@@ -259,3 +289,11 @@ class DebuggingMethods(ClientBase):
         if self.cluster is not None:
             self.cluster._import_script()
         return outcomes
+
+
+def _failed_task(future: Any) -> Task:
+    futures = futures_of(future)
+    wait_for(futures, None, len(futures))
+    if (failed := next((each for each in futures if each.status == ERROR), None)) is None:
+        raise ValueError("No errored futures passed: use recreate_task_locally for a task that has not failed")
+    return failed._task
