@@ -215,6 +215,8 @@ class Client(
         elif address is None and scheduler_file is None:
             if resume is not None and options.get("processes", True):
                 options["env"] = {**(options.get("env") or {}), task_context.OBSERVE_VARIABLE: "1"}
+            if set_as_default:
+                _warn_of_second_cluster()
             self.cluster = self._owned = LocalCluster(timeout=timeout, **options)
             self._session = self.cluster._companion.session
         elif address is not None and not names_secret and (task_client := _client_of_task_at(address)):
@@ -563,6 +565,19 @@ def _async_variant(kind: type[Client]) -> type[Client]:
     if kind is Client:
         return Client._async_class
     return kind if issubclass(kind, Client._async_class) else type(kind.__name__, (kind, Client._async_class), {})
+
+
+def _warn_of_second_cluster() -> None:
+    """The usual cause is a notebook's cell that has run twice. Its first client stays open without a variable."""
+    earlier = open_clients.default()
+    if earlier is not None and isinstance(earlier.cluster, LocalCluster):
+        warnings.warn(
+            f"Client() starts another local cluster, and the one at {earlier.cluster.scheduler_address} keeps its "
+            "processes and memory. To go back to it, close the new client and call starling.get_client(). "
+            "If you want both, give set_as_default=False.",
+            UserWarning,
+            stacklevel=3,
+        )
 
 
 def _client_of_task_at(address: str) -> Client | None:
