@@ -16,6 +16,7 @@ from starling._declines import note_decline
 from starling._frames import hooks as frame_hooks
 from starling._graph.bag_partitions import mark_partitions
 from starling._graph.culling import cull_tasks
+from starling._graph.function_names import find_function_names
 from starling._graph.fusion import fuse_tasks
 from starling._graph.graph import TaskGraph
 from starling._graph.lookup import bind_inputs, look_up_futures
@@ -93,6 +94,7 @@ GRAPH_PASSES: Final = (
     Pass(bind_inputs),
     Pass(fuse_tasks, is_optional=True),
     Pass(find_speculative, is_optional=True),
+    Pass(find_function_names, is_optional=True),
     Pass(mark_partitions, is_optional=True),
     Pass(find_wide_layers, is_optional=True),
 )

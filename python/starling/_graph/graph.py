@@ -121,6 +121,8 @@ class TaskGraph:
     """The steps of each fused task, by the key of its last step. Set by `fuse_tasks`."""
     speculative: set[Key] = dataclasses.field(default_factory=set)
     """The task keys of those that may get a second copy. Set by `find_speculative`."""
+    function_names: dict[Key, str] = dataclasses.field(default_factory=dict)
+    """The labels of the tasks that run a user's function, by their task keys. Set by `find_function_names`."""
     wide_layers: set[Any] = dataclasses.field(default_factory=set)
     """The layers whose tasks are sent with templates. Set by `find_wide_layers`."""
     slow_layers: set[Any] = dataclasses.field(default_factory=set)

@@ -32,14 +32,17 @@ class OptionEncoder:
                 self._by_key.setdefault(key, {})[name] = value
         fused = (key for key, steps in graph.groups.items() if not graph.native.isdisjoint(steps))
         self._native = graph.native.union(map(graph.task_key, fused)) if graph.native else graph.native
+        self._function_names = graph.function_names
         self._speculative = graph.speculative
         self._by_label: dict[tuple[str, bool], bytes] = {}
 
     def encode(self, key: Key, part: list[int] | None = None) -> bytes:
         """For a task that reads split outputs, `part` is `[part number, number of parts, number of split inputs]`. If
         the last of these inputs are sets, their number and that of their members follow."""
-        # Dask's dashboard groups tasks in the same way. Passing the layer name lets `key_split` hit its cache.
-        label = key_split(layer_of(key)) + (NATIVE_SUFFIX if key in self._native else "")
+        label = self._function_names.get(key)
+        if label is None:
+            # Dask's dashboard groups tasks in the same way. Passing the layer name lets `key_split` hit its cache.
+            label = key_split(layer_of(key)) + (NATIVE_SUFFIX if key in self._native else "")
         entry = label, key in self._speculative
         if part is not None or key in self._by_key:
             return _encode({**self._common, **self._by_key.get(key, {})}, *entry, part)

@@ -35,7 +35,7 @@ HIDDEN: Final = "starling.versions"
 TEMPLATE_LABEL: Final = "starling.template"
 """The label of the hidden tasks whose outputs are the templates of a graph."""
 NATIVE_SUFFIX: Final = " (native)"
-"""Ends the label of a task whose calls are offered to native rules."""
+"""Ends the label of a task whose calls are offered to native rules, unless it also runs a user's function."""
 _END: Final = struct.Struct("<Ic")
 _SUFFIX: Final = struct.Struct("<IB")
 _COUNTS_STEPS: Final = 1

@@ -34,6 +34,7 @@ OPTIONAL = [
     "join_unknown",
     "fuse_tasks",
     "find_speculative",
+    "find_function_names",
     "mark_partitions",
     "find_wide_layers",
 ]

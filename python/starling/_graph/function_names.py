@@ -1,0 +1,132 @@
+"""Finds the user's functions that a task runs, after which the dashboard and the progress bar name it.
+
+Keys do not tell that, since fusion keeps only the key of the last step. Delayed calls keep the names of their keys,
+which are those of their functions unless the user has chosen others.
+"""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections.abc import Hashable, Iterable
+from typing import Any, Final
+
+from starling._dask_compat import block_functions
+from starling._dask_compat.flat_tasks import flatten_with_keys
+from starling._dask_compat.graphs import GraphNode, Task
+from starling._dask_compat.known_functions import record_of
+from starling._dask_compat.lazy_tasks import ChainTask, LayerTask
+from starling._graph.graph import Key, TaskGraph
+from starling._graph.target import Target
+from starling._protocol import serialization
+
+_FRAMEWORKS: Final = sys.stdlib_module_names | {
+    *("starling", "dask", "dask_expr", "distributed", "toolz", "cytoolz", "tlz"),
+    *("numpy", "pandas", "pyarrow", "xarray", "flox", "numbagg", "bottleneck", "opt_einsum", "zarr", "fsspec"),
+}
+"""The packages whose functions the collections themselves put into tasks. Any other function counts as the user's."""
+_NAMES_MAX: Final = 3
+_ITEMS_MAX: Final = 32
+"""A longer container is data, and not the arguments of a call."""
+_DEPTH_MAX: Final = 4
+
+_Names = tuple[str, ...]
+
+
+def find_function_names(graph: TaskGraph, target: Target) -> None:
+    """Sets `graph.function_names`."""
+    names_by_key = _NameFinder().of_blocks(graph)
+    if not names_by_key:
+        return
+    for last, steps in graph.groups.items():
+        names: _Names = ()
+        for step in steps:
+            names += names_by_key.pop(step, ())
+        if names:
+            names_by_key[last] = names
+    join = functools.cache(_join_names)
+    graph.function_names = {graph.task_key(key): join(names) for key, names in names_by_key.items()}
+
+
+def _join_names(names: _Names) -> str:
+    return "-".join(list(dict.fromkeys(names))[:_NAMES_MAX])
+
+
+class _NameFinder:
+    """Examines one task of each kind."""
+
+    def __init__(self) -> None:
+        self._by_kind: dict[Hashable, _Names] = {}
+
+    def of_blocks(self, graph: TaskGraph) -> dict[Key, _Names]:
+        """Only the blocks that have any. This loop sees every task of a graph, so it calls nothing for most."""
+        by_kind, found = self._by_kind, {}
+        for key, node in graph.nodes.items():
+            if type(key) is not tuple:
+                continue
+            names: _Names = ()
+            for step in node.tasks if type(node) is ChainTask else (node,):
+                kind: Hashable
+                if type(step) is LayerTask:
+                    kind = id(step.layer)
+                elif not isinstance(step, Task):
+                    continue
+                elif str(getattr(step.func, "__module__", "")).startswith("starling."):
+                    # Starling's runners take the functions of several layers, which may differ from block to block.
+                    kind = key[:1], *map(id, filter(callable, step.args))
+                else:
+                    kind = step.key[:1] if type(step.key) is tuple else key[:1]
+                if kind not in by_kind:
+                    by_kind[kind] = _names_in(_literals_of(step), _DEPTH_MAX)
+                names += by_kind[kind]
+            if names:
+                found[key] = names
+        return found
+
+
+def _literals_of(node: GraphNode) -> list[Any]:
+    if type(node) is LayerTask and node.layer.pattern is not None:
+        return node.literals()
+    try:
+        task, _ = flatten_with_keys(node.expand() if type(node) is LayerTask else node)
+    except ValueError:
+        return []
+    return task.literals
+
+
+def _names_in(values: Iterable[Any], depth: int) -> _Names:
+    names: _Names = ()
+    for value in values:
+        if type(value) in serialization.PLAIN or type(value) is slice:
+            continue
+        parts = _parts_of(value)
+        if parts is not None:
+            names += _names_in(parts, depth - 1) if depth else ()
+        elif callable(value) and _is_of_user(value):
+            name = getattr(value, "__name__", None)
+            names += (name.strip("<>") if isinstance(name, str) else type(value).__name__,)
+    return names
+
+
+def _parts_of(value: Any) -> Iterable[Any] | None:
+    """The items of a container, or what a wrapper calls. `None` for any other value."""
+    kind = type(value)
+    if kind in (tuple, list, dict):
+        if len(value) > _ITEMS_MAX:
+            return ()
+        return list(value.values() if kind is dict else value)
+    if not callable(value):
+        return None
+    if kind is functools.partial or block_functions.is_toolz(value, "curry"):
+        return value.func, *value.args, *(value.keywords or {}).values()
+    if block_functions.is_toolz(value, "Compose"):
+        return value.first, *value.funcs
+    if kind.__name__ == "vectorize" and kind.__module__.startswith("numpy"):
+        return (value.pyfunc,)
+    return None
+
+
+def _is_of_user(function: object) -> bool:
+    # A class is mostly a dtype or an option, and a method of a built-in class has no module.
+    module = None if isinstance(function, type) else getattr(function, "__module__", None)
+    return isinstance(module, str) and module.partition(".")[0] not in _FRAMEWORKS and record_of(function) is None
