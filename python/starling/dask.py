@@ -27,7 +27,7 @@ from starling._dask_compat.array_layers import find_arrays, find_arrays_of
 from starling._dask_hooks.memory_stores import refuse_postponed_writes
 from starling._diagnostics import versions
 from starling._frames import hooks as frame_hooks
-from starling._graph import error_notes, failed_graph, repetition
+from starling._graph import error_notes, failed_graph, large_results, repetition
 from starling._graph.graph import Item, TaskGraph
 from starling._graph.graph import layer_of as _name_of
 from starling._graph.options import with_annotations
@@ -89,6 +89,8 @@ def _get(client: Client, dsk: Any, keys: Any, sync: bool, options: Mapping[str, 
     futures = None
     try:
         with Scope(client._session):
+            if sync and (large := _find_large_results(client, lowered, notice)):
+                return _get_large_results(client, lowered, large, options, notice, settings)[0]
             by_key = _submit_lowered(client, lowered, options, not sync, staging, notice, settings)
             futures = graphs.map_keys(lowered.keys, by_key.__getitem__)
             return client.gather(futures, asynchronous=False)[0] if sync else futures[0]
@@ -187,6 +189,41 @@ def _submit_together(
     return list(zip(positions, collections, copies, strict=True))
 
 
+def _find_large_results(
+    client: Client, lowered: graphs.Lowered, notice: PlanningNotice
+) -> dict[Any, large_results.LargeResult]:
+    # A journal saves the results of the wanted keys, so those change only for an array that is known to be large.
+    may_assume_sizes = client._journal().allows_lowering_by_options
+    return large_results.find_large_results(lowered, notice.arrays, _target_of(client), may_assume_sizes)
+
+
+def _get_large_results(
+    client: Client,
+    lowered: graphs.Lowered,
+    results: Mapping[Any, large_results.LargeResult],
+    options: Mapping[str, Any],
+    notice: PlanningNotice,
+    settings: PassSettings,
+) -> Any:
+    """Computes the partitions of these results with the other keys, and then joins them where they fit."""
+    target = _target_of(client)
+
+    def submit_join(key: Any, node: graphs.Task, inputs: dict[Any, Task]) -> Future:
+        graph = TaskGraph({key: node}, [key], lowered.annotations, with_annotations(options), earlier=inputs)
+        return submit_graph(graph, target, _RUNNERS, _passes.GRAPH_PASSES, settings)[key]
+
+    first_stage = lowered._replace(keys=large_results.partition_keys(lowered.keys, results))
+    futures = _submit_lowered(client, first_stage, options, False, Staging.BLOCKING, notice, settings)
+    values = large_results.join_large_results(futures, results, target, submit_join)
+    others = {key: futures[key] for key in flatten([lowered.keys]) if key not in values}
+    values |= client.gather(others, asynchronous=False)
+    return graphs.map_keys(lowered.keys, values.__getitem__)
+
+
+def _target_of(client: Client) -> Target:
+    return Target(client, is_local=type(client.cluster) is LocalCluster)
+
+
 def _lowers_for_retries(client: Client, options: Mapping[str, Any]) -> bool:
     """A run that adds `retries` must still find the results that a journal has from earlier runs."""
     return bool(with_annotations(options).get("retries")) and client._journal().allows_lowering_by_options
@@ -213,7 +250,7 @@ def _submit_lowered(
     tasks.block_bytes = lowered.block_bytes
     tasks.arrays = notice.arrays
     tasks.has_separate_outcomes = staging is not Staging.BLOCKING
-    target = Target(client, is_local=type(client.cluster) is LocalCluster)
+    target = _target_of(client)
     with paused_gc(), notice.watch(len(tasks.nodes)):
         client._journal().plan_graph(tasks, target)
 

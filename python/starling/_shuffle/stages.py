@@ -8,14 +8,11 @@ from __future__ import annotations
 import contextlib
 import enum
 import functools
-import math
-import socket
 import sys
 import warnings
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
-from starling import _os
 from starling._core import source_changes
 from starling._core.deferral import Deferral
 from starling._core.task import FINISHED
@@ -36,9 +33,6 @@ from starling.future import Future, wait_for
 
 if TYPE_CHECKING:
     from starling._shuffle.frames.planning import Capacity, Planner
-
-_UNGUARDED_BYTES: Final = 128 * 1024 * 1024
-"""A worker never kills processes that use less than this."""
 
 Submit = Callable[[TaskGraph], dict[Key, Future]]
 
@@ -91,24 +85,11 @@ def _find_capacity(target: Target) -> Capacity:
     from starling._shuffle.frames.planning import Capacity
 
     workers = target.session.rpc_in_slot("workers")
-    threads, limits = sum(it["nthreads"] for it in workers), [it["memory_limit"] for it in workers]
-    if not limits or not all(limits):
+    threads, limits = sum(it["nthreads"] for it in workers), target.task_memory_limits(workers)
+    if not limits:
         return Capacity(threads, (), 0)
     thread_bytes = min(it["memory_limit"] // max(1, it["nthreads"]) for it in workers)
-    announced_bytes, host = max(limits), socket.gethostname()
-    if _may_share_memory(target, [it for it in workers if it["host"] == host]):
-        limits = [_os.memory_limit(), *(it["memory_limit"] for it in workers if it["host"] != host)]
-    return Capacity(threads, [max(limit, _UNGUARDED_BYTES) for limit in limits], thread_bytes, announced_bytes)
-
-
-def _may_share_memory(target: Target, local_workers: list[dict[str, Any]]) -> bool:
-    """True if a task may use all of this machine's memory, whatever its worker announces. That holds in a default local
-    cluster, and for tasks in threads."""
-    if target.is_local:
-        cluster: Any = target.client.cluster
-        return bool(cluster._shares_memory or not cluster.processes)
-    # Another program may have started that cluster.
-    return math.isclose(sum(it["memory_limit"] for it in local_workers), _os.memory_limit(), rel_tol=0.01)
+    return Capacity(threads, limits, thread_bytes, max(it["memory_limit"] for it in workers))
 
 
 class StagedGraph:

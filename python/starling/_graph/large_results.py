@@ -1,0 +1,233 @@
+"""Keeps the last task of a blocking `compute`, which joins all partitions of a result, from killing its process.
+
+If a result may be too large for a worker, its partitions are computed first. Their measured size then decides whether
+a worker joins them, the client does, or nobody can. An array's shape only suggests that size, since the blocks of
+`map_blocks` may have other shapes than were declared.
+"""
+
+from __future__ import annotations
+
+import collections
+import dataclasses
+import functools
+import math
+import time
+from collections.abc import Callable, Collection, Hashable, Mapping
+from typing import Any, Final
+
+from dask.core import flatten
+from dask.utils import format_bytes
+
+from starling import _os
+from starling._core.latch import Latch
+from starling._core.session import Session
+from starling._core.task import Task as ClusterTask
+from starling._dask_compat.array_layers import ArrayLayer
+from starling._dask_compat.graphs import TASK_CLASSES, Alias, Lowered, Task
+from starling._dask_compat.known_functions import Access
+from starling._dask_compat.task_access import AccessFinder
+from starling._graph.graph import Key, layer_of
+from starling._graph.target import UNGUARDED_BYTES, Target
+from starling.future import Future
+
+_JOINING_FUNCTIONS: Final = {
+    ("dask.array.core", "finalize"),
+    ("dask.bag.core", "finalize"),
+    ("dask.dataframe.core", "_concat"),
+}
+_WORKER_COPIES_MAX: Final = 4
+"""A worker may hold a result as the pickles of its partitions, their objects, the joined object and its pickle."""
+_COPIES_MIN: Final = 2
+"""Whoever joins a result holds it beside its partitions."""
+_ASSUMED_PARTITION_BYTES: Final = 100 * 1000 * 1000
+"""The size that Dask recommends. It stands in for one that is not known."""
+_CLIENT_SHARE: Final = 0.5
+"""If a worker might do it too, the client uses at most this part of its memory, of which the program needs some."""
+_MEASURE_INTERVAL_SECONDS: Final = 0.25
+
+
+@dataclasses.dataclass(eq=False)
+class LargeResult:
+    """A result that may be too large for a worker."""
+
+    node: Task
+    """Joins the partitions, which are its dependencies."""
+    declared_bytes: int | None
+    """The size by an array's shape and dtype."""
+    measured: list[int] = dataclasses.field(default_factory=list)
+    """The size of each partition that has finished."""
+
+    @property
+    def bytes_min(self) -> int:
+        """The size is at least this. Blocks that are as large as declared confirm an array's shape early."""
+        count = len(self.node.dependencies)
+        if self.declared_bytes and len(self.measured) < count and self._mean_bytes * count >= self.declared_bytes:
+            return max(self.declared_bytes, sum(self.measured))
+        return sum(self.measured)
+
+    @property
+    def _mean_bytes(self) -> float:
+        return sum(self.measured) / max(1, len(self.measured))
+
+    def describe_size(self) -> str:
+        count = len(self.node.dependencies)
+        if len(self.measured) == count or self.bytes_min == self.declared_bytes:
+            return str(format_bytes(self.bytes_min))
+        return (
+            f"about {format_bytes(int(self._mean_bytes * count))} "
+            f"({format_bytes(self.bytes_min)} in the first {len(self.measured)} of its {count} partitions)"
+        )
+
+
+def find_large_results(
+    lowered: Lowered, arrays: Mapping[Hashable, ArrayLayer], target: Target, may_assume_sizes: bool
+) -> dict[Key, LargeResult]:
+    """Among the wanted keys. Unless `may_assume_sizes`, only arrays of a known shape count."""
+    found = {}
+    worker_bytes = None
+    for key in flatten([lowered.keys]):
+        node = lowered.graph.get(key)
+        if not isinstance(node, Task) or len(node.dependencies) < 2 or not _joins_partitions(node):
+            continue
+        first = next(iter(node.dependencies))
+        declared_bytes = _declared_bytes(arrays.get(layer_of(first)))
+        if declared_bytes is not None:
+            expected_bytes = declared_bytes
+        elif may_assume_sizes:
+            expected_bytes = len(node.dependencies) * (lowered.block_bytes or _ASSUMED_PARTITION_BYTES)
+        else:
+            continue
+        if _WORKER_COPIES_MAX * expected_bytes <= UNGUARDED_BYTES:
+            continue
+        if worker_bytes is None:
+            worker_bytes = target.smallest_task_memory()
+        if _WORKER_COPIES_MAX * expected_bytes > worker_bytes and not _writes(lowered, first):
+            found[key] = LargeResult(node, declared_bytes)
+    return found
+
+
+def _joins_partitions(node: Task) -> bool:
+    return (getattr(node.func, "__module__", None), getattr(node.func, "__name__", None)) in _JOINING_FUNCTIONS
+
+
+def _declared_bytes(array: ArrayLayer | None) -> int | None:
+    if array is None or array.block_bytes == math.inf:
+        return None
+    return int(math.prod(array.shape) * array.dtype.itemsize)
+
+
+def _writes(lowered: Lowered, key: Key) -> bool:
+    """The array of `store` has the shape of its source, but empty blocks."""
+    node = lowered.graph.get(key)
+    if isinstance(node, Alias):
+        node = lowered.graph.get(node.target)
+    return isinstance(node, TASK_CLASSES) and AccessFinder().of_task(node) is Access.WRITES
+
+
+def partition_keys(keys: Any, results: Mapping[Key, LargeResult]) -> list[Key]:
+    """The keys to submit first: those in these nested lists, with its partitions in place of each large result."""
+    wanted = []
+    for key in flatten([keys]):
+        # The order of the keys decides that of the tasks.
+        wanted += sorted(results[key].node.dependencies, key=_position_of) if key in results else [key]
+    return wanted
+
+
+def _position_of(key: Key) -> list[int]:
+    return [index for index in key if type(index) is int] if type(key) is tuple else []
+
+
+def join_large_results(
+    futures: dict[Key, Future],
+    results: Mapping[Key, LargeResult],
+    target: Target,
+    submit_join: Callable[[Key, Task, dict[Key, ClusterTask]], Future],
+) -> dict[Key, Any]:
+    """Returns the values of the results that the client has joined, and adds the futures of the others to `futures`.
+
+    `submit_join` submits a node under a key, with these tasks as its inputs. Raises `MemoryError` as soon as a result
+    is known to fit nowhere.
+    """
+    client: Any = target.client
+    _wait_and_measure(futures, results.values(), target)
+    limits = target.task_memory_limits()
+    client_bytes = _os.memory_limit()
+    values = {}
+    for key, result in results.items():
+        inputs = {name: futures[name] for name in result.node.dependencies}
+        if _is_for_client(result.bytes_min, limits, client_bytes):
+            values[key] = result.node(client.gather(inputs, asynchronous=False))
+        else:
+            _refuse_if_too_large(result, limits, client_bytes)
+            futures[key] = submit_join(key, result.node, {name: future._task for name, future in inputs.items()})
+        client_bytes -= result.bytes_min
+    return values
+
+
+def _is_for_client(nbytes: int, limits: Collection[int], client_bytes: int) -> bool:
+    if not limits or _WORKER_COPIES_MAX * nbytes <= min(limits):
+        return False
+    may_fit_worker = _COPIES_MIN * nbytes <= max(limits)
+    return _COPIES_MIN * nbytes <= client_bytes * (_CLIENT_SHARE if may_fit_worker else 1)
+
+
+def _refuse_if_too_large(result: LargeResult, limits: Collection[int], client_bytes: int) -> None:
+    if limits and _COPIES_MIN * result.bytes_min > max(client_bytes, *limits):
+        raise MemoryError(
+            f"the result of compute() has {result.describe_size()}, and joining its partitions takes twice that. "
+            f"A worker has at most {format_bytes(max(limits))}, and this process {format_bytes(max(0, client_bytes))}. "
+            "Reduce the data or select a part before compute(), write it with to_zarr() or to_parquet(), "
+            "or keep it on the cluster with persist(). Smaller chunks do not help."
+        )
+
+
+def _wait_and_measure(futures: Mapping[Key, Future], results: Collection[LargeResult], target: Target) -> None:
+    """Waits for all futures, and raises the first failure. It refuses early, so that a result fills no disk."""
+    client: Any = target.client
+    done = _DoneKeys()
+    for key, future in futures.items():
+        future._task.when_done(functools.partial(done.add, key))
+    pending_count = len(futures)
+    unmeasured: list[Key] = []
+    measured_at = -math.inf
+    while pending_count:
+        for key in done.take(target.session):
+            if futures[key]._task.failure is not None:
+                client.gather(futures[key], asynchronous=False)
+            unmeasured.append(key)
+            pending_count -= 1
+        if not pending_count or time.monotonic() - measured_at >= _MEASURE_INTERVAL_SECONDS:
+            _measure({key: futures[key]._task for key in unmeasured}, results, target)
+            unmeasured, measured_at = [], time.monotonic()
+
+
+class _DoneKeys:
+    """Passes the keys of tasks that are done from the reader thread to the waiting one."""
+
+    def __init__(self) -> None:
+        self._keys: collections.deque[Key] = collections.deque()
+        self._latch = Latch()
+
+    def add(self, key: Key) -> None:
+        self._keys.append(key)
+        self._latch.set()
+
+    def take(self, session: Session) -> list[Key]:
+        """Waits unless there are any."""
+        # A key that is added after the check below sets the new latch.
+        self._latch = Latch()
+        if not self._keys:
+            session.wait_for(self._latch)
+        return [self._keys.popleft() for _ in range(len(self._keys))]
+
+
+def _measure(tasks: Mapping[Key, ClusterTask], results: Collection[LargeResult], target: Target) -> None:
+    """Adds the sizes of these finished tasks to their results. One that has been lost meanwhile is left out."""
+    sizes = dict(target.session.rpc("nbytes", tasks=[task.number for task in tasks.values()]))
+    client_bytes = _os.memory_limit()
+    for result in results:
+        for key in tasks.keys() & result.node.dependencies:
+            if tasks[key].number in sizes:
+                result.measured.append(sizes[tasks[key].number])
+        if _COPIES_MIN * result.bytes_min > client_bytes:
+            _refuse_if_too_large(result, target.task_memory_limits(), client_bytes)
