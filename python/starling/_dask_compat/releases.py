@@ -38,6 +38,8 @@ OLDEST_KNOWN: Final[dict[str, Version]] = {
     "zarr": (2, 18),
 }
 """For each patched library, the first release of which a changed target is reported."""
+_COMMON_NAMES: Final = ("tables",)
+"""A program may have a module of its own with such a name. The library always has a `__version__`."""
 
 _TASK_CLASSES: Final = {
     "dask._task_spec": ("Alias", "DataNode", "GraphNode", "List", "Task", "TaskRef", "convert_legacy_graph")
@@ -50,10 +52,13 @@ _EXPRESSIONS: Final = {
 
 def version_of(package: str) -> Version:
     """Imports the package. A build that does not know its version counts as newer than all releases. The standard
-    library has the version of Python."""
+    library has the version of Python. A program's own module of that name counts as older than all."""
     if package in sys.stdlib_module_names:
         return tuple(sys.version_info[:3])
-    found = re.match(r"(?!0\.0)\d+(\.\d+)+", getattr(importlib.import_module(package), "__version__", ""))
+    version = getattr(importlib.import_module(package), "__version__", "")
+    if not version and package in _COMMON_NAMES:
+        return ()
+    found = re.match(r"(?!0\.0)\d+(\.\d+)+", version)
     return tuple(map(int, found[0].split("."))) if found else (9999,)
 
 

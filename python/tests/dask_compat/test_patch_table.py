@@ -208,6 +208,12 @@ def test_a_release_below_the_versions_of_a_row_is_silent(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
+def test_a_programs_own_module_is_not_taken_for_a_changed_library(tmp_path: Path) -> None:
+    (tmp_path / "tables.py").write_text("NAMES = ['users', 'orders']")
+    assert run(JOURNAL_WITH_TABLES, tmp_path) == [None, None, [], "ok"]
+
+
+@pytest.mark.slow
 def test_patches_that_depend_on_each_other_are_skipped_together(tmp_path: Path) -> None:
     script = """
         from xarray.backends.file_manager import CachingFileManager as Manager
