@@ -55,7 +55,8 @@ class Source:
 
 
 def read(values=VALUES, chunks=(1, 6, 5)):
-    return da.from_array(Source(values), chunks, name=False)
+    """With a lock, Dask reads an array in memory as it reads a stored one."""
+    return da.from_array(values, chunks, name=False, lock=dask.utils.SerializableLock())
 
 
 def count_tasks(*arrays):
@@ -86,8 +87,17 @@ def test_consumers_that_depend_on_each_other_through_other_blocks_stay_apart():
 def test_a_region_does_not_spread_along_an_axis_and_narrow_layers_keep_their_branches():
     x = read()
     assert sum(count_tasks(da.diff(x, axis=0) * 2).values()) >= 31
-    whole = read(chunks=-1)
+    whole = da.from_array(Source(VALUES), -1, name=False)
     assert sum(count_tasks(whole.sum(0), whole.max(1), whole.min(2)).values()) == 4
+
+
+@pytest.mark.parametrize(("block_count", "side", "expected"), [(64, 256, 16), (64, 1024, 64), (1024, 1024, 256)])
+def test_a_reduction_of_known_reads_keeps_tasks_for_hundreds_of_cores_if_it_has_the_work(block_count, side, expected):
+    values = np.broadcast_to(np.float32(1), (block_count, side, side))
+    source = da.from_array(values, (1, -1, -1), name=False, lock=dask.utils.SerializableLock())
+    graph = rewrite_arrays(source.mean(0, split_every=4), has_separate_outcomes=False)
+    tasks = {key: node for key, node in graph.nodes.items() if hasattr(node, "func")}
+    assert sum(tasks.keys().isdisjoint(map(graph.resolve, node.dependencies)) for node in tasks.values()) == expected
 
 
 def test_what_does_not_depend_on_the_block_is_computed_once():

@@ -27,9 +27,15 @@ class Contraction:
     """A region has the number of its first task. At first each task is one."""
 
     def __init__(
-        self, sources: Sequence[Collection[int]], calls: Iterable[int], reads: Iterable[int], outputs: Iterable[int]
+        self,
+        sources: Sequence[Collection[int]],
+        calls: Iterable[int],
+        reads: Iterable[int],
+        outputs: Iterable[int],
+        unknown_readers: Iterable[int],
     ) -> None:
-        """For each task: its distinct inputs, and the numbers of its calls, read elements and exported results."""
+        """For each task: its distinct inputs, and the numbers of its calls, read elements and exported results.
+        `unknown_readers` are the tasks whose reads may take any time."""
         self.owners = list(range(len(sources)))
         """The region of each task. The other lists are by region."""
         self.inputs = list(sources)
@@ -40,6 +46,7 @@ class Contraction:
         """Only for regions with several tasks, each after its inputs."""
         self._calls = list(calls)
         self._outputs = list(outputs)
+        self._unknown_readers = set(unknown_readers)
         # A task of each region that has stayed apart from this one.
         self._dependents: dict[int, list[int]] = defaultdict(list)
 
@@ -57,6 +64,8 @@ class Contraction:
                 chosen = []
             if chosen:
                 chosen, level = self._drop_blocked(sources, chosen)
+            if chosen and self._unknown_readers and self._delays_read(chosen, region):
+                chosen = []
             if chosen:
                 # In this order, each task of the merged region comes after its inputs.
                 chosen.sort(key=levels.__getitem__)
@@ -96,6 +105,19 @@ class Contraction:
         if sum(input_counts) <= _INPUTS_MAX:
             return True
         return len(self._inputs_of(parts, self.tasks_of(parts))) <= max(_INPUTS_MAX, *input_counts)
+
+    def _delays_read(self, chosen: list[int], dependent: int) -> bool:
+        """True if a read of unknown cost would wait for another, or for an input that it does not need. Such a read may
+        be all that takes time, so it stays as parallel as in Dask's graph."""
+        parts = [*chosen, dependent]
+        readers = self._unknown_readers.intersection(parts)
+        if len(readers) != 1:
+            return len(readers) > 1
+        (reader,) = readers
+        # The dependent waits for all of these anyway.
+        if reader == dependent:
+            return False
+        return not set(self.inputs[reader]).issuperset(self._inputs_of(parts, self.tasks_of(parts)))
 
     def _inputs_of(self, parts: list[int], tasks: list[int]) -> tuple[int, ...]:
         """The distinct inputs of the parts that are not among their tasks."""
@@ -139,6 +161,8 @@ class Contraction:
                 self.owners[task] = merged
             if part in self._dependents:
                 self._dependents[merged] += self._dependents.pop(part)
+            if part in self._unknown_readers:
+                self._unknown_readers.add(merged)
             self.inputs[part] = ()
             self.read_elements[merged] += self.read_elements[part]
             self._calls[merged] += self._calls[part]

@@ -2,7 +2,7 @@
 
 A block is *aligned* with a dependent if neither has another partner in the layer of the other. A block whose dependents
 are all aligned stays in their region, so the layers keep their widths. Then the first levels of a reduction join the
-regions of their partial results, as long as those are small.
+regions of their partial results, as long as those are small. No region has two reads of an unknown cost.
 """
 
 from __future__ import annotations
@@ -23,8 +23,13 @@ _OUTPUTS_MIN: Final = 4
 """A region computes all its results at once. Beyond so many, as many blocks must fit twice that limit."""
 _WIDTH_MIN: Final = 4
 """The branches of a narrower layer stay apart, and run in parallel."""
-_REDUCING_REGIONS_MIN: Final = 8
-"""A region that combines partial results reads at most this share of the graph's elements."""
+_REDUCING_REGIONS_MIN: Final = 256
+"""A region that combines partial results reads at most this share of the graph's elements. The number of regions
+decides the order of sums, so it cannot follow the cluster, and has to suffice for a large one."""
+_SPLIT_ELEMENTS_MIN: Final = 4_000_000
+"""It may always read so many, which take only a few times as long as starting a task and moving its result."""
+_SMALL_GRAPH_REGIONS_MIN: Final = 8
+"""But even a small graph keeps this number of regions."""
 _ROUNDS_MAX: Final = 3
 
 
@@ -46,10 +51,10 @@ class _Tasks:
 
 
 def find_regions(
-    table: TaskTable, edges: Edges, is_mergeable: Mask, is_end: Mask, block_elements: int
+    table: TaskTable, edges: Edges, is_mergeable: Mask, is_end: Mask, unknown_readers: list[int], block_elements: int
 ) -> list[list[int]]:
     """The tasks of each region with several. An *end* joins no dependent. A block that a task generates counts as one
-    that it reads, with `block_elements`."""
+    that it reads, with `block_elements`. The `unknown_readers` are the tasks whose sources have an unknown cost."""
     if not is_mergeable.any():
         return []
     tasks = _add_junctions(_describe_tasks(table, edges, is_mergeable, is_end))
@@ -64,13 +69,12 @@ def find_regions(
     # A block that leaves its region anyway would keep the region's other results alive. So each round starts afresh,
     # and keeps apart the blocks that the round before could not join with all their dependents.
     for _ in range(_ROUNDS_MAX):
-        regions = Contraction(tasks.sources, calls, reads, is_exported.tolist())
+        regions = Contraction(tasks.sources, calls, reads, is_exported.tolist(), unknown_readers)
         leaving = _align(regions, tasks, set(np.flatnonzero(~is_exported).tolist()), gathers, limits)
         if not leaving:
             break
         is_exported[list(leaving)] = True
-    share = sum(reads) / _REDUCING_REGIONS_MIN
-    _combine_partials(regions, tasks, gathers, limits._replace(read_elements=min(_READ_ELEMENTS_MAX, share)))
+    _combine_partials(regions, tasks, gathers, limits._replace(read_elements=_combined_reads_max(sum(reads))))
 
     task_count = len(table)
     found = []
@@ -80,6 +84,12 @@ def find_regions(
         if len(without_junctions) > 1 and _is_worth_fusing(table, without_junctions, is_exported):
             found.append(without_junctions)
     return found
+
+
+def _combined_reads_max(total: int) -> float:
+    """The elements that a region with several partial results may read, in a graph that reads `total`."""
+    share = max(total / _REDUCING_REGIONS_MIN, _SPLIT_ELEMENTS_MIN)
+    return min(share, total / _SMALL_GRAPH_REGIONS_MIN, _READ_ELEMENTS_MAX)
 
 
 def _is_worth_fusing(table: TaskTable, members: list[int], is_exported: Mask) -> bool:

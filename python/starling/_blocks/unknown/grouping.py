@@ -120,6 +120,10 @@ class Grouper:
                 earlier.append(step)
         if sum(set(earlier).isdisjoint(tasks.inputs[step]) for step in earlier) > _ROOTS_MAX:
             return []
+        # Reads of an unknown cost stay as parallel as in Dask's graph.
+        readers = [step for step in earlier if tasks.facts_of(step).reads]
+        if len(readers) > 1 and sum(map(tasks.reads_unknown_source, readers)) > 1:
+            return []
         return sorted(earlier, key=self._position)
 
     def _position(self, key: Key) -> tuple[int, str]:

@@ -10,6 +10,7 @@ from starling._blocks.graph.preserved_inputs import call_preserves_inputs
 from starling._blocks.graph.program_layers import ProgramLayer
 from starling._blocks.program import Program, run_program
 from starling._dask_compat.flat_tasks import FlatTask, Kind, flatten_task
+from starling._dask_compat.foreign_sources import is_foreign_source
 from starling._dask_compat.graphs import TASK_CLASSES, Alias
 from starling._dask_compat.joins import UNEXAMINED, Facts
 from starling._dask_compat.lazy_tasks import LayerTask, LazyTask
@@ -44,6 +45,14 @@ class Tasks:
         if facts.may_change_inputs or _preserves_inputs(task):
             return facts
         return facts._replace(may_change_inputs=True)
+
+    def reads_unknown_source(self, key: Key) -> bool:
+        """For an examined task. True if it reads, and none of its values is a known source."""
+        if not self.facts_of(key).reads:
+            return False
+        task = self.flattened[key]
+        inputs = [getattr(self.graph.nodes.get(self.graph.resolve(name)), "value", None) for name in task.inputs]
+        return all(map(is_foreign_source, (*task.literals, *inputs)))
 
     def unknown_layers(self) -> set[Hashable]:
         """One task stands for its layer. That only chooses where to look: each step of a group is examined."""
