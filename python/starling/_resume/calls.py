@@ -18,7 +18,7 @@ from starling._protocol.wire import Buffer
 from starling._resume.fingerprints import identity, rules
 from starling._resume.fingerprints.hashing import NUMBERS, Facts, Hasher
 from starling._resume.fingerprints.identity import NO_TRAITS, JournalEntry, Traits
-from starling._resume.fingerprints.rules import Call
+from starling._resume.fingerprints.rules import BoundCall
 from starling._resume.journal import save_requests
 from starling._resume.journal.records import RECEIPT, digest, in_epoch
 from starling._resume.journal.save_requests import KnownFiles, Priority
@@ -59,7 +59,7 @@ class _PlannedCall:
     fingerprint: bytes
     lineage: bytes
     entry: JournalEntry
-    loader: Call | None = None
+    loader: BoundCall | None = None
     """Set if the task is skipped."""
 
 
@@ -216,7 +216,7 @@ class ResumableCalls:
         if common.has_rule:
             futures = [it for it in args if hasattr(type(it), "_task")]
             values = [rules.COMPUTED if hasattr(type(it), "_task") else it for it in args]
-            call = Call(self._call[0], values, self._call[1])
+            call = BoundCall(self._call[0], values, self._call[1])
             if (encoded := identity.apply_rule(self._job, hasher, call, traits)) is not None:
                 return encoded + hasher.encode(futures, traits), traits
         if not is_ordinary:

@@ -19,7 +19,7 @@ from starling._protocol import call_format
 from starling._protocol.failure_kinds import FailureKind, classify
 from starling._resume.effects.job_effects import databases_of
 from starling._resume.fingerprints.identity import JournalEntry
-from starling._resume.fingerprints.rules import Call
+from starling._resume.fingerprints.rules import BoundCall
 from starling._resume.journal import loading
 from starling._resume.journal.executions import Execution
 from starling._resume.journal.records import NO_KEY, Extent, Kind, digest
@@ -178,7 +178,7 @@ class Hits:
             causes = "its code or arguments have changed, or contain the time or an unseeded random number"
             self._job.summary.count({f"the first task that differs from the previous run is `{label}`: {causes}": 0})
 
-    def loaders(self, session: Session, keys: Collection[bytes], expects_more: bool = False) -> dict[bytes, Call]:
+    def loaders(self, session: Session, keys: Collection[bytes], expects_more: bool = False) -> dict[bytes, BoundCall]:
         """The calls for those saved results that can be read. The others are dropped from the job's contents.
 
         This waits while workers verify the large ones. With `expects_more`, they verify all at once, in parallel.
@@ -200,17 +200,17 @@ class Hits:
                 values.pop(key, None)
         return found
 
-    def _loader(self, place: list[bytes] | Extent, module_names: Sequence[str]) -> Call | None:
+    def _loader(self, place: list[bytes] | Extent, module_names: Sequence[str]) -> BoundCall | None:
         classes = self._job.classes
         if isinstance(place, Extent):
             modules = [sys.modules[name] for name in module_names if name in sys.modules]
-            return Call(loading.load, (self._job.folder.location, place, dict(classes), modules), {})
+            return BoundCall(loading.load, (self._job.folder.location, place, dict(classes), modules), {})
         head, buffers = place[0], list(map(bytearray, place[1:]))
         if loading.CLASS_BY_VALUE not in head or not classes:
-            return Call(pickle.loads, (head,), {"buffers": buffers} if buffers else {})
+            return BoundCall(pickle.loads, (head,), {"buffers": buffers} if buffers else {})
         if self._job.old_workers.are_present:
             return None
-        return Call(loading.unpickle, ([head, *buffers], dict(classes)), {})
+        return BoundCall(loading.unpickle, ([head, *buffers], dict(classes)), {})
 
     def _verify(self, session: Session, extents: Mapping[bytes, Extent]) -> None:
         """Workers read the values, since they must be able to, and together are faster than the client. These calls

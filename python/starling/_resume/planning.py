@@ -270,7 +270,7 @@ class ResumePlan(OutputSaver):
             return False
         return self._job.hits.compare_sample(key_split(layer_of(key)), digest(local))
 
-    def _search(self) -> tuple[_Search, dict[bytes, rules.Call]]:
+    def _search(self) -> tuple[_Search, dict[bytes, rules.BoundCall]]:
         """Also returns the calls that load the saved results."""
         job, keys = self._job, self._keys
         hits = {key for key, record_key in keys.items() if record_key in job.contents.values} - self._running

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from starling._dask_compat.known_functions import Source, file_functions
 from starling._resume.dask_io import zarr_layout
 from starling._resume.dask_io.location import Location, NoStampError, submission, visible_name
-from starling._resume.fingerprints.rules import COMPUTED, Call, FileAccess, NotResumableError
+from starling._resume.fingerprints.rules import COMPUTED, BoundCall, FileAccess, NotResumableError
 
 if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
@@ -87,7 +87,7 @@ def describe_open_file(file: Any) -> Any:
     return location, "b" in file.mode, file.compression, file.encoding, file.errors, file.newline
 
 
-def _read_open_file(job: JournalRun, call: Call) -> FileAccess | None:
+def _read_open_file(job: JournalRun, call: BoundCall) -> FileAccess | None:
     files = list(filter(is_open_file, call.args))
     if len(files) != 1:
         return None
@@ -95,7 +95,7 @@ def _read_open_file(job: JournalRun, call: Call) -> FileAccess | None:
     return FileAccess(without_computed(args, call.kwargs), _stamp(job, Location.of(files[0].path, files[0].fs)))
 
 
-def _parse_csv(job: JournalRun, call: Call) -> FileAccess | None:
+def _parse_csv(job: JournalRun, call: BoundCall) -> FileAccess | None:
     """Each task has the first rows of the first file, and uses only their types."""
     head: Any = call.kwargs.get("head")
     if not hasattr(head, "iloc"):
@@ -104,7 +104,7 @@ def _parse_csv(job: JournalRun, call: Call) -> FileAccess | None:
     return FileAccess(without_computed(call.args, {**call.kwargs, "head": empty}))
 
 
-def _read_json(job: JournalRun, call: Call) -> FileAccess | None:
+def _read_json(job: JournalRun, call: BoundCall) -> FileAccess | None:
     """Each task has the paths of all files as a dtype, and uses that only for the column of paths."""
     if len(call.args) > 6 and not call.args[4]:
         call = call._replace(args=[*call.args[:6], None, *call.args[7:]])
@@ -130,7 +130,7 @@ def _describe_lazy_file(job: JournalRun, file: Any) -> Any:
 # Parquet.
 
 
-def _read_parquet(job: JournalRun, call: Call) -> FileAccess:
+def _read_parquet(job: JournalRun, call: BoundCall) -> FileAccess:
     (parts,) = call.args
     if parts is COMPUTED:
         raise NotResumableError("another task chooses the files of read_parquet")
@@ -186,7 +186,7 @@ def identify_zarr_array(array: Any, folder: Location) -> object:
     return _HashedOnce((describe_location(folder), zarr_layout.describe_array(array)))
 
 
-def _read_block(job: JournalRun, call: Call) -> FileAccess | None:
+def _read_block(job: JournalRun, call: BoundCall) -> FileAccess | None:
     if len(call.args) < 2 or call.args[0] is COMPUTED or (source := find_zarr_source(call.args[0])) is None:
         return None
     index = call.args[1]
@@ -218,7 +218,7 @@ def _describe_zarr_array(job: JournalRun, array: Any) -> Any:
     return source.identity, array.shape, dict(array.attrs), _stamp_all_chunks(job, source)
 
 
-_BY_SOURCE: Final[dict[Source | None, Callable[[JournalRun, Call], FileAccess | None]]] = {
+_BY_SOURCE: Final[dict[Source | None, Callable[[JournalRun, BoundCall], FileAccess | None]]] = {
     Source.ARRAY: _read_block,
     Source.OPEN_FILE: _read_open_file,
     Source.PARQUET_PARTS: _read_parquet,

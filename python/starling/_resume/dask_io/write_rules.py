@@ -12,7 +12,7 @@ from starling._resume.dask_io.location import Location
 from starling._resume.dask_io.outputs import NO_RECORD, Files, NumberedFiles, PartitionedFiles, ZarrChunks
 from starling._resume.dask_io.read_rules import describe_location, without_computed
 from starling._resume.fingerprints import rules
-from starling._resume.fingerprints.rules import COMPUTED, Call, FileAccess
+from starling._resume.fingerprints.rules import COMPUTED, BoundCall, FileAccess
 
 if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 _ARROW_ENGINE: Final = "dask:ArrowDatasetEngine"
 
 
-def _store_block(job: JournalRun, call: Call) -> FileAccess | None:
+def _store_block(job: JournalRun, call: BoundCall) -> FileAccess | None:
     """For `da.store` into a Zarr array, on which all kinds of `to_zarr` are built."""
     from dask.array.optimization import fuse_slice
 
@@ -55,7 +55,7 @@ def _in_first_run(job: JournalRun, folder: Location) -> Location:
     return Location(first.relocation.earlier_path(folder.path))
 
 
-def _write_parquet(job: JournalRun, call: Call) -> FileAccess:
+def _write_parquet(job: JournalRun, call: BoundCall) -> FileAccess:
     writer, (frame, (number,)) = call.function, call.args
     name = parquet_file_name(writer.name_function, number + writer.i_offset)
     folder, is_known = Location.of(writer.path, writer.fs), name_of(writer.engine) == _ARROW_ENGINE
@@ -65,10 +65,10 @@ def _write_parquet(job: JournalRun, call: Call) -> FileAccess:
     return FileAccess(identity, outputs=outputs)
 
 
-def _write_parquet_with_manifest(job: JournalRun, call: Call) -> FileAccess:
+def _write_parquet_with_manifest(job: JournalRun, call: BoundCall) -> FileAccess:
     """For the task of `_shuffle/frames/stale_files.py`, whose folder is another in each run."""
     writer, frame, number, manifest_folder = call.args
-    access = _write_parquet(job, Call(writer, (frame, (number,)), {}))
+    access = _write_parquet(job, BoundCall(writer, (frame, (number,)), {}))
     assert isinstance(access.outputs, PartitionedFiles)
     access.outputs.manifest_folder = posixpath.basename(manifest_folder)
     return access
@@ -78,16 +78,16 @@ def parquet_file_name(name_function: Any, number: int) -> str:
     return f"part.{number}.parquet" if name_function is None else str(name_function(number))
 
 
-def _apply(job: JournalRun, call: Call) -> FileAccess | None:
+def _apply(job: JournalRun, call: BoundCall) -> FileAccess | None:
     is_metadata = bool(call.args) and name_of(call.args[0]) == f"{_ARROW_ENGINE}.write_metadata"
     return FileAccess("_metadata", outputs=NO_RECORD) if is_metadata else None
 
 
-def _close_store(job: JournalRun, call: Call) -> FileAccess | None:
+def _close_store(job: JournalRun, call: BoundCall) -> FileAccess | None:
     return FileAccess("close", outputs=NO_RECORD) if type(call.args[-1]).__name__ == "ZarrStore" else None
 
 
-def _write_open_file(job: JournalRun, call: Call) -> FileAccess | None:
+def _write_open_file(job: JournalRun, call: BoundCall) -> FileAccess | None:
     """For `to_csv`, `to_json` and `to_textfiles`."""
     if len(call.args) < 2 or not read_rules.is_open_file(file := call.args[1]):
         return None
@@ -99,7 +99,7 @@ def _write_open_file(job: JournalRun, call: Call) -> FileAccess | None:
     return FileAccess(without_computed(args, call.kwargs), outputs=folder.fs and NumberedFiles(folder, [name]))
 
 
-def _save_array(job: JournalRun, call: Call) -> FileAccess | None:
+def _save_array(job: JournalRun, call: BoundCall) -> FileAccess | None:
     """For `to_npy_stack`."""
     if not (call.args and isinstance(path := call.args[0], str) and path.endswith(".npy")):
         return None

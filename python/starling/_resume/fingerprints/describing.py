@@ -230,7 +230,7 @@ class Describer:
         for operands, keywords in shape.calls:
             function, *arguments = (values[Kind(kind)][at] for kind, at in operands)
             count, encoded = len(arguments) - len(keywords), None
-            call = rules.Call(function, arguments[:count], dict(zip(keywords, arguments[count:], strict=True)))
+            call = rules.BoundCall(function, arguments[:count], dict(zip(keywords, arguments[count:], strict=True)))
             if self._is_ruled(function):
                 encoded = identity.apply_rule(self._job, self.hasher, call, traits)
             values[Kind.CALL].append(_build_container(call))
@@ -259,7 +259,7 @@ class Describer:
 _NUMBERS: Final = frozenset((type(None), bool, int, float))
 
 
-def _build_container(call: rules.Call) -> Any:
+def _build_container(call: rules.BoundCall) -> Any:
     """The value of a call that only builds a container of constants, and otherwise `COMPUTED`."""
     if task_shapes.is_container(call.function) and not any(it is rules.COMPUTED for it in call.args):
         return call.function(*call.args, **call.kwargs)

@@ -12,7 +12,7 @@ from starling._core.session import Session
 from starling._dask_compat.function_names import name_of
 from starling._resume.fingerprints import rules
 from starling._resume.fingerprints.hashing import Facts, Hasher, looks_like_path
-from starling._resume.fingerprints.rules import Call, FileAccess, NotResumableError
+from starling._resume.fingerprints.rules import BoundCall, FileAccess, NotResumableError
 from starling._resume.journal import save_requests
 from starling._resume.journal.executions import Execution
 from starling._resume.journal.records import RECEIPT, Kind, digest, in_epoch
@@ -57,11 +57,11 @@ def has_rule(function: Any) -> bool:
     return name_of(function) in rules.CALL_RULES
 
 
-def apply_rule(job: JournalRun, hasher: Hasher, call: Call, traits: Traits) -> bytes | None:
+def apply_rule(job: JournalRun, hasher: Hasher, call: BoundCall, traits: Traits) -> bytes | None:
     """For a function that has a rule: the encoded identity of a call, or `None` if the rule declines."""
     while type(call.function) is functools.partial:
         function, args, kwargs = call
-        call = Call(function.func, (*function.args, *args), {**function.keywords, **kwargs})
+        call = BoundCall(function.func, (*function.args, *args), {**function.keywords, **kwargs})
     name = name_of(call.function)
     try:
         access: FileAccess | None = rules.CALL_RULES[name](job, call)

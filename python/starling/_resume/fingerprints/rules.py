@@ -23,7 +23,7 @@ class NotResumableError(Exception):
     """Raised by a rule. The task and its dependents run in each run, and the summary gives this reason."""
 
 
-class Call(NamedTuple):
+class BoundCall(NamedTuple):
     """A call in a task, which may have several. A `functools.partial` is unwrapped."""
 
     function: Any
@@ -43,7 +43,7 @@ class FileAccess(NamedTuple):
     """What it writes. The task and its dependents are skipped only while these are intact."""
 
 
-CALL_RULES: Final[dict[str, Callable[[JournalRun, Call], FileAccess | None]]] = {}
+CALL_RULES: Final[dict[str, Callable[[JournalRun, BoundCall], FileAccess | None]]] = {}
 """Called for each call of the function, each time that it is submitted. `None` declines."""
 OBJECT_RULES: Final[dict[str, Callable[[JournalRun, Any], Any]]] = {}
 """Called for the instances of a class and its subclasses, at any depth. The result is hashed instead of the object."""
