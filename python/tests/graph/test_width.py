@@ -23,7 +23,7 @@ import pandas as pd
 import pytest
 from waiting import TIMEOUT_SECONDS
 
-from starling import Client
+from starling import Client, LocalCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.own_cluster, pytest.mark.linux_only]
 
@@ -117,7 +117,10 @@ GRAPHS: dict[str, Callable[[Meeting], list[Any]]] = {
 
 @pytest.fixture(scope="module")
 def wide_client() -> Iterator[Client]:
-    with Client(n_workers=1, threads_per_worker=SLOTS, set_as_default=False, dashboard_address=None) as client:
+    # Otherwise each of the 32 processes would import these.
+    env = {"STARLING_IMPORTS": "dask.array,dask.bag,dask.dataframe,pytest,starling.dask,starling._blocks.interpreter"}
+    cluster = LocalCluster(n_workers=1, threads_per_worker=SLOTS, env=env, dashboard_address=None)
+    with cluster, Client(cluster, set_as_default=False) as client:
         yield client
 
 
