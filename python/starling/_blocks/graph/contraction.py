@@ -87,6 +87,11 @@ class Contraction:
             tasks += self.members.get(region, (region,))
         return tasks
 
+    def mean_outputs_of_readers(self) -> float:
+        """The mean number of results of the regions that read, and at least 1."""
+        counts = [self._outputs[region] for region in set(self.owners) if self.read_elements[region]]
+        return max(1, sum(counts) / len(counts)) if counts else 1
+
     def _fits(self, parts: list[int], limits: Limits) -> bool:
         """A limit that one of the parts already exceeds only must not be exceeded further."""
         reads = []

@@ -27,7 +27,7 @@ _REDUCING_REGIONS_MIN: Final = 256
 """A region that combines partial results reads at most this share of the graph's elements. The number of regions
 decides the order of sums, so it cannot follow the cluster, and has to suffice for a large one."""
 _SPLIT_ELEMENTS_MIN: Final = 4_000_000
-"""It may always read so many, which take only a few times as long as starting a task and moving its result."""
+"""It may always read so many for each of its results, since moving a result costs almost as much as reading them."""
 _SMALL_GRAPH_REGIONS_MIN: Final = 8
 """But even a small graph keeps this number of regions."""
 _ROUNDS_MAX: Final = 3
@@ -74,7 +74,8 @@ def find_regions(
         if not leaving:
             break
         is_exported[list(leaving)] = True
-    _combine_partials(regions, tasks, gathers, limits._replace(read_elements=_combined_reads_max(sum(reads))))
+    reads_max = _combined_reads_max(sum(reads), regions.mean_outputs_of_readers())
+    _combine_partials(regions, tasks, gathers, limits._replace(read_elements=reads_max))
 
     task_count = len(table)
     found = []
@@ -86,9 +87,9 @@ def find_regions(
     return found
 
 
-def _combined_reads_max(total: int) -> float:
+def _combined_reads_max(total: int, results_per_region: float) -> float:
     """The elements that a region with several partial results may read, in a graph that reads `total`."""
-    share = max(total / _REDUCING_REGIONS_MIN, _SPLIT_ELEMENTS_MIN)
+    share = max(total / _REDUCING_REGIONS_MIN, _SPLIT_ELEMENTS_MIN * results_per_region)
     return min(share, total / _SMALL_GRAPH_REGIONS_MIN, _READ_ELEMENTS_MAX)
 
 
