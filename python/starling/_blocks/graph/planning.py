@@ -15,7 +15,7 @@ from starling._blocks.graph.outcomes import number_outcomes
 from starling._blocks.graph.regions import find_regions
 from starling._blocks.graph.table import Edges, Mask, Numbers, TaskTable
 from starling._blocks.graph.task_facts import TaskFacts
-from starling._dask_compat.joins import Join, Reads
+from starling._dask_compat.joins import Join
 from starling._graph.graph import Key, TaskGraph
 
 
@@ -55,7 +55,7 @@ def plan_fusion(graph: TaskGraph, fusible: set[Key], compiler: Compiler) -> Fusi
     is_mergeable = _find_mergeable(table, fusible, facts)
     is_reader = table.select_forms(form for form in forms if form.code.reads)
     readers = np.flatnonzero(is_mergeable & is_reader).tolist()
-    unknown_readers = [task for task in readers if facts.of(task).reads is Reads.ANY_SOURCE]
+    unknown_readers = [task for task in readers if facts.has_unknown_cost(task)]
     regions = find_regions(table, edges, is_mergeable, is_end, unknown_readers, graph.block_bytes // 4)
 
     owners = _number_owners(len(table), regions)

@@ -6,6 +6,7 @@ from collections.abc import Hashable
 
 from starling._blocks.graph.table import TaskTable
 from starling._dask_compat.joins import Facts, Join, Reads, Verdict, may_join
+from starling._dask_compat.known_functions import file_functions
 from starling._dask_compat.sources import Repeat, class_name, repeat_for
 
 
@@ -42,6 +43,15 @@ class TaskFacts:
             self._by_reads[key] = self._examine(task, code.facts)
         return self._by_reads[key]
 
+    def has_unknown_cost(self, task: int) -> bool:
+        """True if the task has a read that may take any time, and that a worker cannot fetch ahead."""
+        if self.of(task).reads is not Reads.ANY_SOURCE:
+            return False
+        for source in self._table.read_sources(task):
+            if self._by_source[id(source)][0] is Reads.ANY_SOURCE and not _is_remote_netcdf(source):
+                return True
+        return False
+
     def _examine(self, task: int, facts: Facts) -> Facts:
         reads = Reads.NOTHING
         for source in self._table.read_sources(task):
@@ -49,6 +59,12 @@ class TaskFacts:
                 self._by_source[id(source)] = _classify(source), source
             reads = max(reads, self._by_source[id(source)][0])
         return facts._replace(reads=reads)
+
+
+def _is_remote_netcdf(source: object) -> bool:
+    """Starling reads its chunks itself, although the library's own read is not known to be safe to repeat."""
+    access = file_functions.GET_BLOCK.access_of(source, ())
+    return access is not None and access.netcdf_manager is not None
 
 
 def _classify(source: object) -> Reads:

@@ -11,7 +11,7 @@ from starling._dask_compat.remote_access import RemoteFunction
 
 _ARRAYS: Final = "dask.array.core"
 _PARQUET: Final = "dask.dataframe.io.parquet.arrow"
-_GET_BLOCK: Final = RemoteFunction(_ARRAYS, "getter", remote_access.describe_read_block, source_position=0)
+GET_BLOCK: Final = RemoteFunction(_ARRAYS, "getter", remote_access.describe_read_block, source_position=0)
 _PUT_BLOCK: Final = RemoteFunction(_ARRAYS, "load_store_chunk", remote_access.describe_write_block, source_position=1)
 _GET_FRAGMENT: Final = RemoteFunction(
     "dask.dataframe.dask_expr.io.parquet",
@@ -28,7 +28,7 @@ def _block_reader(name: str) -> KnownFunction:
         access=Access.READS,
         source=Source.ARRAY,
         waiting=Waiting.FOR_STORE,
-        store_call=_GET_BLOCK,
+        store_call=GET_BLOCK,
         role=Role.READS_BLOCK,
     )
 
