@@ -191,7 +191,8 @@ def test_values_that_the_program_has_changed_do_not_come_from_the_file(tmp_path)
 
 def test_blocks_share_a_decoded_chunk_until_the_file_is_written_again(tmp_path, monkeypatch):
     decoded = []
-    monkeypatch.setitem(codecs._DECODERS, "zlib", lambda *args: decoded.append(codecs._inflate(*args)))
+    inflate = codecs._inflate
+    monkeypatch.setattr(codecs, "_inflate", lambda *args: decoded.append(None) or inflate(*args))
     for value in 1, 2:
         data = xr.Dataset({"v": (("t", "x"), np.full((6, 900), value))})
         data.to_netcdf(tmp_path / "a.nc", encoding={"v": {"chunksizes": (6, 900), "zlib": True}})

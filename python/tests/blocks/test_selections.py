@@ -132,7 +132,8 @@ def test_only_the_selected_chunks_of_a_block_are_decoded(tmp_path, monkeypatch, 
     wind = xr.Dataset({"u": (("t", "y", "x"), values), "v": (("t", "y", "x"), 1 - values)})
     wind.to_netcdf(tmp_path / "a.nc", encoding={"u": encoding, "v": encoding})
     decoded = []
-    monkeypatch.setitem(codecs._DECODERS, "zlib", lambda *args: decoded.append(codecs._inflate(*args)))
+    inflate = codecs._inflate
+    monkeypatch.setattr(codecs, "_inflate", lambda *args: decoded.append(None) or inflate(*args))
     with xr.open_dataset(tmp_path / "a.nc") as opened:
         wind = opened.chunk(t=1)
     speed = np.hypot(wind.u, wind.v).where(wind.u > 0.2).isel(selection)
@@ -145,7 +146,8 @@ def test_a_selection_passes_through_merged_blocks(tmp_path, monkeypatch):
     encoding = {"v": {"zlib": True, "chunksizes": (1, 10)}}
     xr.Dataset({"v": (("t", "x"), values)}).to_netcdf(tmp_path / "a.nc", encoding=encoding)
     decoded = []
-    monkeypatch.setitem(codecs._DECODERS, "zlib", lambda *args: decoded.append(codecs._inflate(*args)))
+    inflate = codecs._inflate
+    monkeypatch.setattr(codecs, "_inflate", lambda *args: decoded.append(None) or inflate(*args))
     with xr.open_dataset(tmp_path / "a.nc") as opened:
         merged = opened.v.chunk(t=1).chunk(t=4)
     np.testing.assert_array_equal(compute((merged + 1)[::2, 12])[0], values[::2, 12] + 1)
