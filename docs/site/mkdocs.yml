@@ -107,6 +107,7 @@ nav:
       - reference/python.md
       - reference/dask-names.md
       - reference/python-setup.md
+      - reference/computations.md
       - reference/resume.md
       - reference/native-frames.md
       - reference/rust.md
@@ -140,6 +141,7 @@ nav:
       - internals/native-frames.md
       - internals/blocks.md
       - internals/store-waits.md
+      - internals/computations.md
       - internals/resume.md
       - internals/takeover.md
       - internals/decisions.md

@@ -10,6 +10,7 @@ import importlib
 from typing import TYPE_CHECKING
 
 from starling import _distributed, _pickle_names
+from starling._computations.records import Computation, ErrorSummary, FunctionTime
 from starling._core.task_context import get_worker
 from starling._diagnostics.task_stream import get_task_stream
 from starling._distributed import as_distributed
@@ -106,11 +107,14 @@ __all__ = [
     "ClientExecutor",
     "Cluster",
     "ClusterLost",
+    "Computation",
     "CondaInstall",
     "Datasets",
     "DoneAndNotDoneFutures",
     "Environ",
+    "ErrorSummary",
     "Event",
+    "FunctionTime",
     "Future",
     "FutureCancelledError",
     "HTCondorCluster",

@@ -7,18 +7,18 @@ import importlib
 import os
 import sys
 import threading
-import time
-from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final
+from collections.abc import Iterator
+from typing import Any
 
+from starling._computations.explicit_progress import TaskProgress, track_progress
 from starling.client import Client, get_client
-from starling.future import Future, as_completed, futures_of
-
-_REFRESH_SECONDS: Final = 0.1
+from starling.future import futures_of
 
 
 def progress(*futures: Any, notebook: bool | None = None, **unused: Any) -> None:
     """Shows a progress bar. In a notebook it returns immediately, and elsewhere it waits for the tasks.
+
+    It counts the tasks of the futures, and all that they depend on. The setting `starling.progress` does not affect it.
 
     Parameters
     ----------
@@ -33,40 +33,30 @@ def progress(*futures: Any, notebook: bool | None = None, **unused: Any) -> None
     --------
     >>> progress(client.map(abs, range(100)), notebook=False)
     """
-    found = [future for given in futures for future in futures_of(given)]
+    tasks = [future._task for given in futures for future in futures_of(given)]
     if notebook is None:
         notebook = "ipykernel" in sys.modules
     if not notebook:
-        _track_progress(found, _print)
+        track_progress(tasks, _print)
         print(file=sys.stderr)
         return
     ipython: Any = importlib.import_module("IPython.display")
-    shown = ipython.display(ipython.HTML(_bar(0, 0, len(found))), display_id=True)
-    arguments = (found, lambda *counts: shown.update(ipython.HTML(_bar(*counts))))
-    threading.Thread(target=_track_progress, args=arguments, name="starling-progress", daemon=True).start()
+    shown = ipython.display(ipython.HTML(_bar(TaskProgress(0, 0, len(tasks)))), display_id=True)
+    arguments = (tasks, lambda counts: shown.update(ipython.HTML(_bar(counts))))
+    threading.Thread(target=track_progress, args=arguments, name="starling-progress", daemon=True).start()
 
 
-def _track_progress(futures: Sequence[Future], show: Callable[[int, int, int], None]) -> None:
-    """Calls `show` with the counts of done, failed and total tasks, until all are done."""
-    failed, shown_at = 0, 0.0
-    for done, future in enumerate(as_completed(futures), 1):
-        failed += future.status != "finished"
-        if done == len(futures) or time.monotonic() - shown_at >= _REFRESH_SECONDS:
-            show(done, failed, len(futures))
-            shown_at = time.monotonic()
+def _format_counts(counts: TaskProgress) -> str:
+    return f"{counts.done} of {counts.total} tasks" + (f", {counts.failed} failed" if counts.failed else "")
 
 
-def _format_counts(done: int, failed: int, total: int) -> str:
-    return f"{done} of {total} tasks" + (f", {failed} failed" if failed else "")
+def _print(counts: TaskProgress) -> None:
+    marks = "#" * (40 * counts.done // counts.total)
+    print(f"\r[{marks:40}] {_format_counts(counts)}", end="", file=sys.stderr, flush=True)
 
 
-def _print(done: int, failed: int, total: int) -> None:
-    marks = "#" * (40 * done // total)
-    print(f"\r[{marks:40}] {_format_counts(done, failed, total)}", end="", file=sys.stderr, flush=True)
-
-
-def _bar(done: int, failed: int, total: int) -> str:
-    return f'<progress value="{done}" max="{max(1, total)}"></progress> {_format_counts(done, failed, total)}'
+def _bar(counts: TaskProgress) -> str:
+    return f'<progress value="{counts.done}" max="{max(1, counts.total)}"></progress> {_format_counts(counts)}'
 
 
 @contextlib.contextmanager

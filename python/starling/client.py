@@ -33,6 +33,7 @@ from starling._clusters.takeover.connection import Takeover
 from starling._clusters.takeover.dask_cluster import ClientSetting, DaskCluster, take_over
 from starling._clusters.takeover.discovery import find_target, wait_for_file
 from starling._clusters.takeover.target import Target
+from starling._computations.entry_points import publish_last
 from starling._core import addresses, event_loop, open_clients, task_context, thread_context
 from starling._core.assignable import assignable_property
 from starling._core.durations import seconds
@@ -441,6 +442,7 @@ class Client(
             return
         teardowns, self._teardowns = self._teardowns, ()
         try:
+            publish_last(self._session)
             for teardown in teardowns:
                 teardown()
         finally:

@@ -16,6 +16,7 @@ from dask.delayed import delayed
 from dask.optimization import cull
 
 from starling import _passes
+from starling._computations.entry_points import set_results, starts_computation
 from starling._core import source_changes
 from starling._core.garbage_collection import paused_gc
 from starling._core.keys import has_token
@@ -38,7 +39,7 @@ from starling._graph.target import Target
 from starling._protocol import call_format, serialization
 from starling._shuffle.stages import Staging, submit_in_stages
 from starling.errors import ClusterLost, FutureCancelledError, StarlingError
-from starling.future import Future
+from starling.future import Future, futures_of
 from starling.local_cluster import LocalCluster
 
 if TYPE_CHECKING:
@@ -55,6 +56,7 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
 
     `optimize_graph` is accepted for compatibility with Dask, and ignored.
     """
+    frame_hooks.note_files(dsk)
     with Scope(client._session, is_blocking=sync):
         if isinstance(dsk, frame_hooks.Unoptimized):
             return dsk.compute(client, sync, options)
@@ -93,7 +95,10 @@ def _get(client: Client, dsk: Any, keys: Any, sync: bool, options: Mapping[str, 
                 return _get_large_results(client, lowered, large, options, notice, settings)[0]
             by_key = _submit_lowered(client, lowered, options, not sync, staging, notice, settings)
             futures = graphs.map_keys(lowered.keys, by_key.__getitem__)
-            return client.gather(futures, asynchronous=False)[0] if sync else futures[0]
+            if sync:
+                return client.gather(futures, asynchronous=False)[0]
+            set_results(client._session, [future._task for future in futures_of(futures[0])])
+            return futures[0]
     except (ClusterLost, FutureCancelledError):
         raise
     except Exception as error:
@@ -103,6 +108,7 @@ def _get(client: Client, dsk: Any, keys: Any, sync: bool, options: Mapping[str, 
         raise
 
 
+@starts_computation("compute")
 def compute(
     client: Client, collections: Any, optimize_graph: bool = True, traverse: bool = True, **options: Any
 ) -> Any:
@@ -117,6 +123,7 @@ def compute(
     return values
 
 
+@starts_computation("persist")
 def persist(client: Client, collections: Any, optimize_graph: bool = True, **options: Any) -> Any:
     """Returns equivalent collections whose partitions are futures."""
     if not isinstance(collections, (list, tuple, set, frozenset)):
@@ -185,6 +192,7 @@ def _submit_together(
     futures = _submit_lowered(
         client, lowered, options, keeps_futures=True, staging=Staging.DEFERRED, notice=notice, settings=settings
     )
+    set_results(client._session, [future._task for future in futures.values()])
     copies = ({key: Future(futures[key]._task, client, futures[key].key) for key in keys} for keys in lowered.keys)
     return list(zip(positions, collections, copies, strict=True))
 

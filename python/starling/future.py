@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Generator, Hash
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from starling import errors
+from starling._computations.entry_points import wait_with_bar
 from starling._core import event_loop, open_clients
 from starling._core.callbacks import call_when_done, wait_for_callback
 from starling._core.client_base import ClientBase
@@ -138,7 +139,7 @@ class Future:
         if self.client.asynchronous:
             return self._result_async(timeout)
         time_left = deadline(timeout)
-        self._task.wait(time_left())
+        _wait_for_task(self._task, time_left())
         if self._task._session.output_handlers:
             self._task._session.show_output()
         if self._task.failure is not None:
@@ -168,7 +169,7 @@ class Future:
         if self.client.asynchronous:
             return self._when_done_async(get_value, timeout)
         time_left = deadline(timeout)
-        self._task.wait(time_left())
+        _wait_for_task(self._task, time_left())
         return get_value(time_left())
 
     async def _when_done_async(self, get_value: Callable[[float | None], Any], timeout: float | str | None) -> Any:
@@ -329,6 +330,13 @@ class Future:
         return f"{kind.__module__.partition('.')[0]}.{kind.__name__}".removeprefix("builtins.")
 
 
+def _wait_for_task(task: Task, timeout: float | None) -> None:
+    if task.computations:
+        wait_with_bar([task], functools.partial(task.wait, timeout))
+    else:
+        task.wait(timeout)
+
+
 def _find_by_key(key: Any, client: ClientBase | None) -> tuple[Task, ClientBase, Any]:
     client = client or open_clients.get()
     if (task := client._session.find(key)) is None:
@@ -438,7 +446,7 @@ def wait(fs: Any, timeout: float | str | None = None, return_when: str = "ALL_CO
     count = len(futures) if return_when == "ALL_COMPLETED" else min(1, len(futures))
     if futures and futures[0].client.asynchronous:
         return _wait_async(futures, timeout, count)  # type: ignore[return-value]
-    wait_for(futures, timeout, count)
+    wait_with_bar((future._task for future in futures), functools.partial(wait_for, futures, timeout, count))
     return _partition_done(futures)
 
 

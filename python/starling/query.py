@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from starling import errors
+from starling._computations.entry_points import run_computation, set_results, wait_with_bar
 from starling._core import source_changes
 from starling._core.durations import deadline
 from starling._core.scopes import Scope
@@ -105,6 +106,9 @@ class Query:
         self._start()
 
     def _start(self) -> None:
+        run_computation(self._client._session, "sql", self._send)
+
+    def _send(self) -> None:
         """This may wait for the cluster, so it must not hold the lock, which the reader thread takes."""
         with Scope(self._client._session, is_blocking=True):
             frames = {}
@@ -116,6 +120,7 @@ class Query:
                 else:
                     self._frames[name] = frames[name]
             task = start_query(self._client._session, self._request, frames)
+            set_results(self._client._session, [task])
             with self._lock:
                 self._is_stopped = False
                 self._follow(task, frames)
@@ -157,7 +162,7 @@ class Query:
                 return False
             self._restarts_left -= 1
             self._start()
-        warnings.warn(source_changes.restart_warning(str(error)), RuntimeWarning, stacklevel=5)
+        warnings.warn(source_changes.restart_warning(str(error)), RuntimeWarning, stacklevel=6)
         return True
 
     def _fetch(self, wait: Callable[[], _T]) -> _T:
@@ -168,7 +173,7 @@ class Query:
                     self._start()
             rows = self._rows
             try:
-                return wait()
+                return wait_with_bar([rows] if isinstance(rows, Task) else [], wait)
             except FutureCancelledError:
                 # An interrupt of another thread's fetch does not end this one.
                 if not self._is_stopped and (self._rows is rows or isinstance(self._rows, Released)):

@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from starling._computations.entry_points import wait_with_bar
 from starling._core.callbacks import wait_for_callback
 from starling._core.deferral import Interrupted
 from starling._core.event_loop import in_thread
@@ -30,7 +31,7 @@ def gather(futures: Any, skip_errors: bool) -> Any:
     """Waits for the results. Returns the `Failure` of the first task to fail, unless `skip_errors` is set."""
     tasks = tasks_of(futures)
     try:
-        gathered = _gather(futures, tasks, skip_errors)
+        gathered = wait_with_bar(tasks, functools.partial(_gather, futures, tasks, skip_errors))
     except Interrupted:
         raise
     except BaseException as error:

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
+from starling._core import computation_context
 from starling._core.background_warnings import show_warning
 from starling._core.deferral import Deferrals
 from starling._core.finishing_calls import FinishingCalls
@@ -97,7 +98,8 @@ class Channel:
         with self.waiting(flags) if self.before_waiting else _OUTSIDE_OF_TASKS:
             self._awaited[thread] = event
             try:
-                return event.wait(timeout)
+                bar = computation_context.bar.get()
+                return event.wait(timeout) if bar is None else bar.wait(event, timeout)
             finally:
                 self._awaited.pop(thread, None)
                 self._connection.has_waited = True

@@ -38,12 +38,12 @@ class ClientBase(event_loop.LoopOwner):
         """The hooks for new tasks."""
         return self._journal_hooks.if_active()
 
-    def _check_task_timeout(self, task_timeout: object) -> None:
+    def _check_task_timeout(self, task_timeout: object, stacklevel: int = 3) -> None:
         if task_timeout is not None and self._runs_in_threads:
             warnings.warn(
                 "task_timeout cannot stop a thread: with processes=False, the future fails with TaskTimeout, but its "
                 "function runs on",
-                stacklevel=3,
+                stacklevel=stacklevel,
             )
 
     @assignable_property

@@ -18,6 +18,7 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from starling._core.computation_context import in_this_computation
 from starling._core.durations import deadline
 from starling._core.latch import Latch
 
@@ -181,7 +182,7 @@ class Deferrals:
             if any(map(self.is_unsent, inputs)):
                 task: Task = self._session.new_task(key)
                 self._session.scopes.own([task])
-                self._add(task, _BufferedCall(list(inputs), send, nbytes))
+                self._add(task, _BufferedCall(list(inputs), in_this_computation(send), nbytes))
                 self._buffered_bytes += nbytes
                 return task
         return send()

@@ -10,11 +10,12 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
 from starling._code.sender import CodeSender
 from starling._core.channel import Channel
+from starling._core.computation_context import with_computation
 from starling._core.deferral import Deferrals
 from starling._core.finishing_calls import FinishingCalls
 from starling._core.large_errors import LargeErrors
@@ -25,6 +26,9 @@ from starling._protocol import wire
 from starling._protocol.call_format import Input, PickledCall, with_save_request
 from starling._protocol.task_keys import with_key, with_keys
 from starling._protocol.wire import Buffer, Connection
+
+if TYPE_CHECKING:
+    from starling._computations.log import ComputationLog
 
 _SUBMIT: Final = struct.Struct("<II")
 _FIRE_AND_FORGET_BATCH_MAX: Final = 100_000
@@ -53,6 +57,10 @@ class Session(Channel):
         """Set while the cluster has workers, but none with this Python. It names the remedy."""
         self.no_sql_reason: str | None = None
         """Why the `starling` binary cannot run queries, with advice. `None` if it can, or did not report."""
+        self.counts_tasks = False
+        """True if the other side keeps a tally for each computation. A node and an older companion do not."""
+        self.computations: ComputationLog | None = None
+        """Created by the first computation."""
         self.code = CodeSender()
         self.deferrals = Deferrals(self)
         self.large_errors = LargeErrors(self)
@@ -203,6 +211,7 @@ class Session(Channel):
 
     def _prefix(self, options: bytes, inputs: Sequence[Input] = ()) -> bytes:
         """What precedes the value in a request. This returns once the cluster knows all inputs."""
+        options = with_computation(self, options)
         prefix = _SUBMIT.pack(len(options), len(inputs)) + options
         if not inputs:
             return prefix
@@ -257,7 +266,7 @@ class Session(Channel):
         """Starts a query without waiting. Its result is one buffer with the rows, empty if they stay on the workers."""
         task = self.new_task("query")
         self.scopes.own([task])
-        self._connection.post(wire.QUERY, task.number, query)
+        self._connection.post(wire.QUERY, task.number, with_computation(self, query))
         return task
 
     def new_task(self, key: Any) -> Task:

@@ -15,6 +15,7 @@ from starling._protocol import error_format, exception_pickles, serialization, w
 from starling._protocol.wire import Buffer, Received
 
 if TYPE_CHECKING:
+    from starling._computations.live import LiveComputation
     from starling._core.session import Session
 
 PENDING: Final = "pending"
@@ -97,6 +98,7 @@ class Task:
         "_successor",
         "_value",
         "code",
+        "computations",
         "dataset",
         "failure",
         "fingerprint",
@@ -122,6 +124,8 @@ class Task:
     """The newer task with the same key, if any. Graphs that contain a future of this task resolve to the successor."""
 
     def __init__(self, session: Session, number: int, key: Any) -> None:
+        self.computations: tuple[LiveComputation, ...] = ()
+        """While it is pending: those that have returned a future of it."""
         self._session = session
         self.number = number
         """The number under which the cluster knows the task."""
@@ -150,6 +154,8 @@ class Task:
             session._connection.release(self.number)
         session._by_number.pop(self.number, None)
         session._collected_keys.append(self.key)
+        for computation in self.computations:
+            computation.note_settled(self.serial, PENDING, None)
 
     @property
     def is_sent(self) -> bool:
@@ -222,6 +228,10 @@ class Task:
     def _set_done(self, status: str, value: Received | None, failure: Failure | None) -> Sequence[Callable[[], None]]:
         """Records the final state, with the session's lock held. Returns the callbacks to run after unlocking."""
         callbacks, self._callbacks = self._callbacks or (), None
+        # Whoever sees the new status must also see that its computation has ended.
+        for computation in self.computations:
+            computation.note_settled(self.serial, status, failure)
+        self.computations = ()
         self.status, self._value, self.failure = status, value, failure
         if failure is not None:
             self._session.failures += 1

@@ -23,7 +23,7 @@ _pending: Final = threading.BoundedSemaphore(32)
 def publish_computation(session: Session, name: str, steps: int, engine_steps: int, reason: str | None) -> None:
     """Says how many steps of a data frame's computation ran on the SQL engine, and why the others did not."""
     summary = {"name": _shorten(name), "steps": steps, "engine_steps": engine_steps}
-    _publish(session, COMPUTATIONS_TOPIC, summary | {"reason": reason and _shorten(reason)})
+    publish(session, COMPUTATIONS_TOPIC, summary | {"reason": reason and _shorten(reason)})
 
 
 def publish_resumed_run(
@@ -31,7 +31,7 @@ def publish_resumed_run(
 ) -> None:
     """Says what a run has resumed so far. This replaces the earlier summaries with the same `run`."""
     summary = {"run": run, "journal": _shorten(journal), "tasks": tasks, "resumed_tasks": resumed_tasks}
-    _publish(session, RESUME_TOPIC, summary | {"notes": list(map(_shorten, notes[:_NOTES_MAX]))})
+    publish(session, RESUME_TOPIC, summary | {"notes": list(map(_shorten, notes[:_NOTES_MAX]))})
 
 
 def _shorten(text: str) -> str:
@@ -39,13 +39,14 @@ def _shorten(text: str) -> str:
     return shorten(text, _CHARACTERS_MAX).encode(errors="backslashreplace").decode()
 
 
-def _publish(session: Session, topic: str, summary: Mapping[str, Any]) -> None:
-    """Neither waits nor fails, since no computation depends on its summary."""
+def publish(session: Session, topic: str, summary: Mapping[str, Any]) -> RpcRequest | None:
+    """Neither waits nor fails, since no computation depends on its summary. Returns the request, if it was sent."""
     if not _pending.acquire(blocking=False):
-        return
+        return None
     request = RpcRequest(session, "topic", {"request": {"log": {"topic": topic, "message": json.dumps(summary)}}})
     request.on_arrival = _pending.release
     try:
-        request.send()
+        return request.send()
     except errors.StarlingError:
         _pending.release()
+        return None

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 import dask
 
 from starling import _fallbacks
+from starling._computations.entry_points import earlier_stage
 from starling._core import event_loop, task_context
 from starling._dask_compat.expressions import (
     ExprSequence,
@@ -265,6 +266,7 @@ def _defer(client: Client, plan: Plan, settings: Settings) -> list[Expr]:
     return remainder
 
 
+@earlier_stage()
 def _check_remainder(roots: list[Expr], request: PlanRequest, is_deferred: bool) -> list[Expr]:
     """Raises if Dask's optimizer rejects the rewritten expressions, while a fallback is still possible."""
     if request.is_result and not is_deferred:

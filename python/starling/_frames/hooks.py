@@ -15,6 +15,8 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling import _fallbacks
+from starling._computations.entry_points import earlier_stage, run_computation, set_file_finder
+from starling._computations.repeated_reads import ParsedFiles
 from starling._core import journal_hooks, open_clients, task_context
 from starling._core.context_values import setting
 from starling._core.scopes import Scope
@@ -197,7 +199,10 @@ class Unoptimized:
         from starling._frames import compute
 
         def compute_with_tasks(roots: list[Any]) -> Any:
-            return client.get(*optimize_results(roots), sync=sync, **options)
+            # Dask's optimizer computes the samples of sorts.
+            with earlier_stage():
+                graph, keys = optimize_results(roots)
+            return client.get(graph, keys, sync=sync, **options)
 
         with _mark_planned(self.roots):
             if not sync:
@@ -225,9 +230,31 @@ def _persist(persist: Callable[..., Any], frame: Any, /, *args: Any, **options: 
     from dask.base import get_scheduler
 
     client = client_of(get_scheduler(scheduler=options.get("scheduler")))
-    scope = contextlib.nullcontext() if client is None else Scope(client._session)
-    with scope, rewritten(client, [frame], options, is_persisted=True) as (remainder,):
-        return persist(remainder, *args, **options)
+    if client is None:
+        _last_choice.set(None)
+        return persist(frame, *args, **options)
+
+    def persist_on_cluster() -> Any:
+        with Scope(client._session), rewritten(client, [frame], options, is_persisted=True) as (remainder,):
+            return persist(remainder, *args, **options)
+
+    return run_computation(client._session, "persist", persist_on_cluster)
+
+
+def note_files(dsk: Any) -> None:
+    """Lets the current computation look for the files that Dask's expression parses, if it turns out to be slow."""
+    if frame_class() and not isinstance(dsk, Mapping):
+        set_file_finder(functools.partial(_find_files, dsk.roots if isinstance(dsk, Unoptimized) else [dsk]))
+
+
+def _find_files(roots: list[Any]) -> ParsedFiles | None:
+    from starling._frames.settings import engine_status
+
+    if engine_status():
+        return None
+    from starling._frames.parsed_files import find_parsed_files
+
+    return find_parsed_files(roots)
 
 
 def _can_wait(client: Client | None) -> bool:

@@ -92,6 +92,12 @@ def user_setting(key: str) -> Any:
     return None if value == SETTINGS[key].default else value
 
 
+def own_setting(key: str) -> Any:
+    """The value of a key in the section `starling`, or `None`."""
+    config = _dask_config()
+    return config and config.get(key, None)
+
+
 def setting_without_import(key: str) -> Any:
     """The value of a key without hyphens, or `None`, for a background thread. If that imported Dask while a task does,
     both imports could fail. Until Dask is there, this sees only the environment."""

@@ -13,6 +13,7 @@ import warnings
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from starling._computations.entry_points import earlier_stage
 from starling._core import source_changes
 from starling._core.deferral import Deferral
 from starling._core.task import FINISHED
@@ -110,6 +111,7 @@ class StagedGraph:
     def update(self, nodes: Mapping[Key, GraphNode]) -> None:
         self._nodes.update(nodes)
 
+    @earlier_stage()
     def compute(self, tasks: Sequence[Task], deferred: Collection[Key] | None = None) -> list[Any]:
         """Submits these new tasks with all that they need, and returns their results. If `deferred` is given, other
         users of the same inputs are submitted too, except for these keys and their dependents."""

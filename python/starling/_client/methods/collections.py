@@ -7,6 +7,8 @@ from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, cast
 
 from starling._client.methods.results import ResultMethods
+from starling._computations.call_site import find_call_site
+from starling._computations.entry_points import run_computation
 from starling._core import event_loop
 from starling._core.scopes import Scope
 from starling._core.task import Task
@@ -51,7 +53,8 @@ class CollectionMethods(ResultMethods):
         """
         from starling import dask
 
-        get = functools.partial(dask.get, cast("Client", self), dsk, keys, sync=sync, **options)
+        call = functools.partial(dask.get, cast("Client", self), dsk, keys, sync=sync, **options)
+        get = functools.partial(run_computation, self._session, "compute", call, sync, find_call_site())
         is_async = self.asynchronous if asynchronous is None else asynchronous
         if is_async and (sync or not StandIn.is_used):
             return event_loop.in_thread(get)

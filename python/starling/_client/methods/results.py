@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from starling._client import gathering
+from starling._computations.records import Computation
 from starling._core import event_loop
 from starling._core.assignable import assignable_property
 from starling._core.client_base import ClientBase
@@ -19,6 +20,30 @@ class ResultMethods(ClientBase):
     def futures(self) -> dict[Any, Future]:
         """This client's live futures, by key."""
         return {key: Future(task, self, key) for key, task in self._session.listed().items()}
+
+    @event_loop.awaitable
+    def computations(self, asynchronous: bool | None = None) -> list[Computation]:
+        """Returns the last hundred computations, running or ended, with the latest last.
+
+        Each outermost `compute`, `persist`, write, `sql` or `map` is one :class:`Computation`. Those within tasks are
+        left out. The clients of one cluster object share this history.
+
+        Parameters
+        ----------
+        asynchronous
+            True to return an awaitable. The default is `client.asynchronous`.
+
+        Examples
+        --------
+        >>> import dask
+        >>> dask.delayed(sum)([1, 2]).compute(scheduler=client)
+        3
+        >>> last = client.computations()[-1]
+        >>> last.kind, last.outcome
+        ('compute', 'finished')
+        """
+        log = self._session.computations
+        return [] if log is None else log.records()
 
     def futures_of(self, futures: Any) -> list[Future]:
         """Returns the futures contained in a value. See :func:`starling.futures_of`.

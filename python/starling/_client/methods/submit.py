@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling._client import foreign_futures
+from starling._computations.entry_points import starts_computation
 from starling._core import open_clients
 from starling._core.client_base import ClientBase
 from starling._core.garbage_collection import paused_gc
@@ -165,6 +166,7 @@ class SubmitMethods(ClientBase):
                 self._key_scope.add(task)
         return Future(task, self)
 
+    @starts_computation("map", returns_futures=True)
     def map(
         self,
         func: Callable[..., Any],
@@ -216,7 +218,7 @@ class SubmitMethods(ClientBase):
         options_of = functools.partial(_options, workers, resources, retries, priority, allow_other_workers)
         resources, limit = with_cores(resources, pop_cores(func, kwargs, task_cores)), _timeout_ms(task_timeout)
         options = _options(workers, resources, retries, priority, allow_other_workers, function.name, timeout_ms=limit)
-        self._check_task_timeout(task_timeout)
+        self._check_task_timeout(task_timeout, stacklevel=6)
         calls = list(zip(*iterables, strict=False))
         keys: list[Any] = [None] * len(calls)
         if key is not None and not isinstance(key, str):

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import uuid
 from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from starling._computations.entry_points import earlier_stage
 from starling._dask_compat.expressions import ExprSequence, Task
 from starling._frames import convert
 from starling._frames.checks.self_checks import find_change
@@ -41,7 +43,8 @@ def run_once(client: Client, plan: Plan) -> Done:
     """Waits for the engine's part. Raises `PlanOutdated`, or the error of a query that no other plan avoids."""
     run = _PlanRun(client, plan)
     try:
-        return Done(plan, run.run())
+        with contextlib.nullcontext() if _is_last_query(plan) else earlier_stage():
+            return Done(plan, run.run())
     except PlanOutdated as outdated:
         reason = outdated.reason
     except ClusterLost:
@@ -51,6 +54,11 @@ def run_once(client: Client, plan: Plan) -> Done:
     if reason is not ReplanReason.OTHER_CSV_READER:
         run.keep_reads()
     raise PlanOutdated(reason)
+
+
+def _is_last_query(plan: Plan) -> bool:
+    """True if the plan has one query, and only pandas' own steps follow it."""
+    return len(plan.fragments) == 1 and are_built_in(plan.roots, plan.fragments)
 
 
 class _PlanRun:
@@ -101,6 +109,7 @@ class _PlanRun:
         self._submit_sources(names)
         return {name: table for name, table in self._tables.items() if name in names}
 
+    @earlier_stage()
     def _store_tables(self, selects: list[str]) -> list[Statement]:
         """Submits the sources, and stores the tables that these queries read. Returns their statements."""
         shared, queries, stages = self._statements(selects)

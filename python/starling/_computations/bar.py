@@ -1,0 +1,122 @@
+"""`Bar`: the automatic progress bar of one blocking call. The call's own thread draws it, between its waits."""
+
+from __future__ import annotations
+
+import functools
+import math
+import threading
+import time
+import warnings
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
+
+from starling import _fallbacks
+from starling._computations.live import COUNTED_SECONDS_MIN, LiveComputation
+from starling._computations.repeated_reads import FileFinder, noticeable_read_seconds
+from starling._computations.text import Summary, describe_progress, printable
+from starling._core.latch import Latch
+from starling._core.task import Task
+from starling._settings.config import own_setting
+
+if TYPE_CHECKING:
+    from starling._computations.screens import Screen
+
+DELAY_SECONDS: Final = 2.0
+_REDRAW_SECONDS: Final = 0.5
+_FINAL_COUNTS_SECONDS: Final = 1.0
+"""How long a result may wait for the counts of its line. There are none during an election."""
+_SETTING: Final = "starling.progress"
+_IS_ON: Final = {
+    **dict.fromkeys(("none", "true", "on", "yes", "1"), True),
+    **dict.fromkeys(("false", "off", "no", "0"), False),
+}
+
+
+class Bar:
+    """It shows a computation of the call itself, or else those to which the awaited tasks belong."""
+
+    _has_drawn = False
+
+    def __init__(self, computation: LiveComputation | None, tasks: Iterable[Task] = ()) -> None:
+        self._own = computation
+        self._computations = [] if computation is None else [computation]
+        self._tasks = tasks
+        self._thread = threading.get_ident()
+        self._draws_at = time.monotonic() + DELAY_SECONDS
+
+    @property
+    def is_active(self) -> bool:
+        """False on the threads that have inherited it, and after its call."""
+        return self._thread == threading.get_ident() and (self._own is None or self._own.ended_at is None)
+
+    def wait(self, event: threading.Event | Latch, timeout: float | None) -> bool:
+        """Like `event.wait(timeout)`."""
+        if not self.is_active:
+            return event.wait(timeout)
+        ends_at = math.inf if timeout is None else time.monotonic() + timeout
+        while self._draws_at < ends_at:
+            if (now := time.monotonic()) >= self._draws_at:
+                self._draw()
+            elif event.wait(self._draws_at - now):
+                return True
+        return event.wait(None if timeout is None else max(ends_at - time.monotonic(), 0))
+
+    @functools.cached_property
+    def _screen(self) -> Screen | None:
+        # Most processes never draw, and need not import `html`.
+        from starling._computations.screens import find_screen
+
+        screen = find_screen()
+        return screen if screen is not None and _is_enabled() else None
+
+    def _draw(self) -> None:
+        self._draws_at = math.inf
+        with _fallbacks.optional("the progress bar"):
+            if self._screen is not None and self._find_computations():
+                self._has_drawn = True
+                self._screen.draw(describe_progress(self._computations))
+                self._draws_at = time.monotonic() + _REDRAW_SECONDS
+
+    def _find_computations(self) -> bool:
+        if not self._computations:
+            found: set[LiveComputation] = set()
+            for task in self._tasks:
+                # A task that two computations have returned is counted by the first.
+                found.update(task.computations[:1])
+            self._computations = list(found)
+        return bool(self._computations)
+
+    def close(self, find_files: FileFinder | None = None) -> None:
+        """Leaves one line if the computations have ended, and otherwise nothing."""
+        self._thread, self._tasks = 0, ()
+        may_advise = find_files is not None and self._computations[0].seconds >= COUNTED_SECONDS_MIN
+        if self._has_drawn or may_advise:
+            with _fallbacks.optional("the progress bar"):
+                if self._screen is not None:
+                    self._finish(self._screen, find_files)
+
+    def _finish(self, screen: Screen, find_files: FileFinder | None) -> None:
+        computations = self._computations
+        if any(computation.ended_at is None for computation in computations):
+            return screen.finish(None, None)
+        # After Ctrl-C, the user waits for nothing.
+        for log in {each.log for each in computations if each.outcome != "cancelled" and each.number_field}:
+            log.monitor.refresh(_FINAL_COUNTS_SECONDS)
+        advice = None if find_files is None else _advise(computations[0], find_files)
+        if self._has_drawn or advice is not None:
+            screen.finish(Summary.of(computations) if self._has_drawn else None, advice and printable(advice))
+
+
+def _advise(computation: LiveComputation, find_files: FileFinder) -> str | None:
+    if computation.counts is None or computation.outcome != "finished":
+        return None
+    if (seconds := noticeable_read_seconds(computation.counts)) is None or (files := find_files()) is None:
+        return None
+    return computation.log.repeated_reads.add(files, seconds)
+
+
+def _is_enabled() -> bool:
+    setting = own_setting(_SETTING)
+    if (is_on := _IS_ON.get(str(setting).lower())) is None:
+        warnings.warn(f"the setting {_SETTING} is {setting!r}, which has no effect: use true or false", stacklevel=1)
+    return is_on is not False

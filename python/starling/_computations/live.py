@@ -1,0 +1,155 @@
+"""`LiveComputation`: the changing state of one computation.
+
+```text
+ running --(its call has returned, and its results are settled; or its call raises)--> ended --(counted)--> closed
+```
+
+A task is *settled* when it is done or collected. Finalizers and the reader thread report that, so no method here takes
+a lock or blocks. Each may run twice, or be interrupted and run again.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from starling import errors
+from starling._computations.call_site import CallSite
+from starling._computations.counts import Counts
+from starling._computations.error_summaries import summarize_exception, summarize_failure
+from starling._computations.records import Computation, ErrorSummary, Kind, Outcome
+from starling._core.task import CANCELLED, PENDING, Failure, Task
+
+if TYPE_CHECKING:
+    from starling._computations.log import ComputationLog
+    from starling._computations.repeated_reads import FileFinder
+
+COUNTED_SECONDS_MIN: Final = 1.0
+"""The tasks of a shorter computation are never asked for."""
+_THE_CALL: Final = 0
+"""Stands for the call itself among the serial numbers of the unsettled tasks, which begin at 1."""
+
+
+class _FailureFields(NamedTuple):
+    reason: int
+    text: str
+    pickled: bytes
+
+
+class LiveComputation:
+    """After its call has returned, it refers to no task, frame or graph."""
+
+    # The defaults are those of the class, so that a short computation sets few attributes.
+    number_field = b""
+    """The JSON field that makes the companion count a task. Empty unless it does."""
+    counts: Counts | None = None
+    """The latest ones. Only the monitor replaces them."""
+    has_final_counts = False
+    is_growing = True
+    """True if it has submitted tasks between the last two counts."""
+    earlier_stages = 0
+    """Positive while it waits for a stage that others will follow."""
+    ended_at: float | None = None
+    outcome: Outcome = "running"
+    find_files: FileFinder | None = None
+    """During the call: looks for the files that it parses."""
+    _is_cancelled = False
+    _is_released = False
+    _failure: _FailureFields | None = None
+    _error: ErrorSummary | None = None
+
+    def __init__(self, log: ComputationLog, number: int, kind: Kind, site: CallSite, is_blocking: bool) -> None:
+        self.log, self.number, self.kind, self.site = log, number, kind, site
+        self.started = time.time()
+        self.started_at = time.monotonic()
+        self.is_blocking = is_blocking
+        self.results: Sequence[Task] | None = None if is_blocking else ()
+        """The tasks whose futures its call will return. `None` for a blocking call, and after any call."""
+        self._unsettled = {_THE_CALL}
+
+    @property
+    def seconds(self) -> float:
+        return (self.ended_at or time.monotonic()) - self.started_at
+
+    def follow(self, tasks: Iterable[Task]) -> None:
+        """Makes it last until these tasks are settled. The caller holds the session's lock."""
+        only_this, unsettled = (self,), self._unsettled
+        for task in tasks:
+            if task.status != PENDING:
+                self.note_settled(task.serial, task.status, task.failure)
+            elif task.serial not in unsettled:
+                unsettled.add(task.serial)
+                task.computations += only_this
+
+    def note_settled(self, serial: int, status: str, failure: Failure | None) -> None:
+        """A task that is settled while it is pending has been collected."""
+        if status == PENDING:
+            self._is_released = True
+        elif status == CANCELLED:
+            self._is_cancelled = True
+        elif failure is not None and self._failure is None:
+            self._failure = _FailureFields(failure.reason, failure.text, failure.pickled)
+        self._unsettled.discard(serial)
+        if not self._unsettled:
+            self._end_with_results()
+
+    def note_return(self) -> None:
+        self._unsettled.discard(_THE_CALL)
+        if not self._unsettled:
+            self._end_with_results()
+
+    def note_raise(self, error: BaseException) -> None:
+        is_failure = isinstance(error, Exception) and not isinstance(error, errors.FutureCancelledError)
+        if is_failure and self.ended_at is None:
+            self._error = summarize_exception(error, self.site)
+        self.end("cancelled" if self._error is None else "failed")
+
+    def _end_with_results(self) -> None:
+        if self._failure is not None:
+            self.end("failed")
+        elif self._is_cancelled:
+            self.end("cancelled")
+        else:
+            self.end("released" if self._is_released else "finished")
+
+    def end(self, outcome: Outcome) -> None:
+        if self.ended_at is None:
+            self.outcome, self.ended_at = outcome, time.monotonic()
+        # An empty set keeps the memory of its former members.
+        self._unsettled.clear()
+        if self.seconds < COUNTED_SECONDS_MIN:
+            self.log.close(self)
+
+    def update_counts(self, counts: Counts, is_final: bool) -> None:
+        # The tasks that nobody has seen to end may have ended unseen, or have become unnecessary.
+        if is_final and self.outcome == "finished" and counts.total.remaining:
+            counts.is_exact = False
+        self.is_growing = self.counts is None or counts.total.tasks > self.counts.total.tasks
+        self.counts, self.has_final_counts = counts, is_final
+
+    def estimate_seconds_left(self) -> float | None:
+        if self.counts is None or self.ended_at is not None or self.is_growing or self.earlier_stages:
+            return None
+        return self.counts.estimate_seconds_left()
+
+    def summarize_error(self) -> ErrorSummary | None:
+        if self._error is None and self._failure is not None and self.outcome == "failed":
+            self._error = summarize_failure(*self._failure, self.site)
+        return self._error
+
+    def to_record(self) -> Computation:
+        outcome, is_final, counts = self.outcome, self.has_final_counts, self.counts
+        basics = self.number, self.site.name, self.kind, self.started, self.seconds, outcome
+        if counts is None:
+            return Computation(*basics, error=self.summarize_error())
+        return Computation(
+            *basics,
+            tasks=counts.total.tasks,
+            finished_tasks=counts.total.finished,
+            failed_tasks=counts.total.failed,
+            is_exact=counts.is_exact and (is_final or outcome == "running"),
+            seconds_left=self.estimate_seconds_left(),
+            functions=counts.by_cost(),
+            error=self.summarize_error(),
+        )
