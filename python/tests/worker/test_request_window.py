@@ -102,6 +102,25 @@ def test_a_repeated_request_is_in_flight_without_surplus():
     assert not tickets[2].has_seen_surplus
 
 
+def test_an_object_store_gets_dasks_number_again_after_refusals():
+    gate = gates.Gate(hosts.Host("cloud", is_cloud=True))
+
+    def read_block(is_refused):
+        """Returns how many of its ten requests were sent at once."""
+        group = gates.Group(10)
+        tickets = [enter(gate, group) for _ in range(10)]
+        number = sum(admitted(tickets))
+        if is_refused:
+            gate.note_overload(tickets[0], is_refusal=True)
+        for ticket in tickets:
+            gate.leave(ticket, CHUNK_BYTES)
+        return number
+
+    assert [read_block(is_refused=True) for _ in range(4)] == [10, 5, 2, 1]
+    assert [read_block(is_refused=False) for _ in range(20)][-1] == 10
+    assert admitted([enter(gate, gates.Group(1)) for _ in range(2)]) == [True, False]
+
+
 @pytest.mark.parametrize(
     ("header", "seconds"), [("2", 2), ("3600", 60), ("9" * 400, 60), ("-1", 0), ("nan", 0), ("soon", 0), (None, 0)]
 )

@@ -24,6 +24,9 @@ from starling._worker.store_waits.window import Flight, Window
 _GATES_MAX: Final = 256
 _FORGET_SECONDS: Final = 300.0
 """A gate that is unused for so long starts anew, also in a process that never runs out of tasks."""
+_RECOVERY_RESPONSES: Final = 32
+"""After so many without a refusal, a limit below Dask's number doubles. An object store refuses a few requests at any
+load, so the limit would otherwise fall to 1 in a long computation."""
 
 
 @dataclasses.dataclass(eq=False, frozen=True)
@@ -65,6 +68,7 @@ class Gate:
         self._window = Window(limits.slot_share(self.host.is_cloud), starts_slowly=not self.host.is_cloud)
         # It falls below Dask's number only if the host has refused that too.
         self._limit = limits.REQUESTS_MAX
+        self._responses_at_limit = 0
 
     def tasks_max(self) -> int:
         """The number of tasks that may wait for this host."""
@@ -87,6 +91,8 @@ class Gate:
             if ticket.flight is not None:
                 self._admitted.remove(ticket)
                 self._window.finish(self._used_at, ticket.flight, nbytes)
+                if nbytes is not None and self.host.is_cloud:
+                    self._recover_limit()
             self._admit()
 
     def note_overload(self, ticket: Ticket, is_refusal: bool) -> None:
@@ -97,6 +103,7 @@ class Gate:
             number = max(ticket.flight.number, len(self._admitted))
             if ticket.has_seen_surplus or is_refusal:
                 self._window.note_overload(number)
+                self._responses_at_limit = 0
             if is_refusal and not ticket.has_seen_surplus and number > 1:
                 self._limit = min(self._limit, number // 2)
 
@@ -104,6 +111,13 @@ class Gate:
         """For tasks whose requests have no tickets."""
         with self._lock:
             self._window.note_overload(number)
+
+    def _recover_limit(self) -> None:
+        """It leads back only to Dask's number, since the window keeps surplus below a refused number."""
+        self._responses_at_limit += 1
+        if self._responses_at_limit == _RECOVERY_RESPONSES:
+            self._responses_at_limit = 0
+            self._limit = min(2 * self._limit, limits.REQUESTS_MAX)
 
     def _start_if_outdated(self) -> None:
         now = time.monotonic()
