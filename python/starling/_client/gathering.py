@@ -93,10 +93,14 @@ async def gather_async(futures: Any, skip_errors: bool) -> Any:
     """Awaits the results, and raises the first failure. Waiting for the tasks does not occupy a thread."""
     try:
         await _wait_until_done(futures, skip_errors)
-    except BaseException:
+        gathered = await in_thread(gather, futures, skip_errors)
+    except BaseException as error:
         _let_calls_finish(tasks_of(futures))
+        traceback.clear_frames(error.__traceback__)
         raise
-    gathered = await in_thread(gather, futures, skip_errors)
+    finally:
+        # A prompt keeps the traceback, which must not keep futures that the user has dropped.
+        del futures
     if isinstance(gathered, Failure):
         raise gathered.exception()
     return gathered

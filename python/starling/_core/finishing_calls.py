@@ -126,10 +126,15 @@ class FinishingCalls:
     def _refresh(self) -> list[FinishingCall]:
         answer: list[dict[str, Any]] = []
         changes = self._changes
-        # If the cluster is lost, the caller's next request fails.
-        with contextlib.suppress(errors.StarlingError, TimeoutError):
-            self._session._connection.wait_until_written()
-            answer = self._session.rpc_in_slot("finishing_calls", _REQUEST_SECONDS)
+        try:
+            # If the cluster is lost, the caller's next request fails.
+            with contextlib.suppress(errors.StarlingError):
+                self._session._connection.wait_until_written()
+                answer = self._session.rpc_in_slot("finishing_calls", _REQUEST_SECONDS)
+        except TimeoutError:
+            # The known calls may still run. The watcher asks again, so that further submissions need not wait.
+            self._is_outdated = False
+            return self._calls
         calls = [_parse(entry) for entry in answer]
         self._calls, self._keys = calls, frozenset(key for call in calls for key in call.keys)
         self._is_outdated, self.may_exist = False, bool(calls)
@@ -150,6 +155,8 @@ class FinishingCalls:
             ended.status = FINISHED
             return [ended]
 
+        # Only the watcher opens the gate, and Ctrl-C may have prevented its start.
+        self._start_watcher()
         gate: Task = self._session.deferrals.start([task_keys.HIDDEN], wait, is_optional=False)[0]
         self._gates.add(gate)
         return gate
@@ -182,13 +189,16 @@ class FinishingCalls:
             self._session.rpc("stop_calls")
 
     def _start_watcher(self) -> None:
-        if self.is_supported and self._has_watcher.acquire(blocking=False):
+        if self.is_supported and not self._has_watcher.locked():
             thread = threading.Thread(target=self._watch, name="starling-finishing", daemon=True)
             # The interpreter may be exiting. The context of a task would keep its cluster alive.
             with contextlib.suppress(RuntimeError):
                 contextvars.Context().run(thread.start)
 
     def _watch(self) -> None:
+        # The thread takes the lock itself, since Ctrl-C may land between taking it and starting a thread.
+        if not self._has_watcher.acquire(blocking=False):
+            return
         with contextlib.suppress(ReferenceError):
             while self._wakeups.get() and not self._session.is_over:
                 self._watch_until_none()

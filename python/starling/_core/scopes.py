@@ -5,14 +5,18 @@ Reference counts cannot do that: a traceback keeps every frame alive, and a prom
 
 from __future__ import annotations
 
+import contextlib
 import threading
 import weakref
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from starling._core.session import Session
     from starling._core.task import Task
+
+_IGNORED_INTERRUPTS_MAX: Final = 3
+"""So many further presses of Ctrl-C do not cut a release short."""
 
 
 class Scope:
@@ -38,12 +42,19 @@ class Scope:
         else:
             self._session.scopes.by_thread[self._thread] = weakref.ref(self._parent)
         if error_type is not None:
-            self._session.release(self._owned_tasks(), lets_calls_finish=True)
+            self._release()
         elif self._parent is not None:
             self._parent._tasks += self._tasks
         else:
             for task in self._owned_tasks():
                 task.owner = None
+
+    def _release(self) -> None:
+        for _ in range(_IGNORED_INTERRUPTS_MAX):
+            with contextlib.suppress(KeyboardInterrupt):
+                self._session.release(self._owned_tasks(), lets_calls_finish=True)
+                return
+        self._session.release(self._owned_tasks(), lets_calls_finish=True)
 
     def _owned_tasks(self) -> list[Task]:
         return [task for reference in self._tasks if (task := reference()) is not None and task.owner is not None]

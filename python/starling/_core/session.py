@@ -382,7 +382,8 @@ class Session(Channel):
         other tasks need."""
         if not tasks or self.is_over or self._is_forked:
             return
-        may_leave_calls = lets_calls_finish and any(task.status == PENDING for task in tasks)
+        # Cancelled tasks may be those of a release that Ctrl-C has cut short.
+        may_leave_calls = lets_calls_finish and any(task.status in (PENDING, CANCELLED) for task in tasks)
         if may_leave_calls:
             self.finishing.mark(tasks)
         failure = Failure(errors.CANCELLED, "the task was released, since its computation has ended: start that again")

@@ -1,5 +1,6 @@
 """What stops, and what finishes, after an error or an interrupt."""
 
+import asyncio
 import threading
 import time
 import warnings
@@ -17,6 +18,7 @@ from interrupts import interrupted_when
 from waiting import until
 
 from starling import Client, LocalCluster, get_client
+from starling._core import finishing_calls
 from starling.errors import StallWarning
 
 pytestmark = pytest.mark.slow
@@ -195,6 +197,20 @@ def test_futures_that_are_dropped_after_a_failed_gather_finish(client, call):
     call.assert_finishes()
 
 
+def test_the_error_of_an_awaited_gather_does_not_keep_the_futures(client, call, tmp_path):
+    futures = [client.submit(touch, client.submit(work, call), tmp_path / "next"), client.submit(fail_after, call)]
+    key = futures[0].key
+    gathering = client.gather(futures, asynchronous=True)
+    del futures
+    with pytest.raises(ValueError, match="a bad row") as caught:
+        asyncio.run(gathering)
+    until(lambda: key not in client.futures)
+    call.assert_finishes()
+    run_on_all_slots(client)
+    assert not (tmp_path / "next").exists()
+    assert caught.value.__traceback__ is not None
+
+
 def test_a_dropped_future_is_killed(client, call):
     future = client.submit(work, call)
     until(call.has_begun)
@@ -255,6 +271,36 @@ def test_a_rerun_awaits_the_call_with_its_key(client, call):
     call.let_end()
     assert future.result() == 3
     assert call.events() == ["begin", "end", "begin", "end"]
+
+
+def test_a_rerun_keeps_waiting_while_the_cluster_does_not_answer(client, call, monkeypatch):
+    rerun = dask.delayed(work, pure=True)(call, 3)
+    interrupt(rerun, call, optimize_graph=False)
+    future = client.compute(rerun, optimize_graph=False)
+    with monkeypatch.context() as patch:
+        patch.setattr(finishing_calls, "_REQUEST_SECONDS", 1e-6)
+        time.sleep(2 * KILL_SECONDS)
+    assert call.events() == ["begin"]
+    call.let_end()
+    assert future.result(timeout=60) == 3
+
+
+def test_a_rerun_ends_although_a_second_interrupt_has_hit_the_start_of_a_thread(call, monkeypatch):
+    start = threading.Thread.start
+
+    def start_unless_watcher(thread):
+        if thread.name == "starling-finishing":
+            raise KeyboardInterrupt
+        start(thread)
+
+    rerun = dask.delayed(work, pure=True)(call, 3)
+    with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
+        with monkeypatch.context() as patch:
+            patch.setattr(threading.Thread, "start", start_unless_watcher)
+            interrupt(rerun, call, scheduler=client, optimize_graph=False)
+        future = client.compute(rerun, optimize_graph=False)
+        call.let_end()
+        assert future.result(timeout=30) == 3
 
 
 def test_a_repeated_map_awaits_the_call_with_its_key(client, call):
@@ -319,6 +365,27 @@ def test_a_long_map_that_is_interrupted_releases_its_calls(client, tmp_path):
         call.let_end()
     run_on_all_slots(client)
     assert held.result() is None
+    assert [call.events() for call in begun()] == [["begin", "end"]] * 2
+    assert caught.value.__traceback__ is not None
+
+
+def test_a_second_interrupt_does_not_cut_the_release_short(client, tmp_path, monkeypatch):
+    calls = [Call(tmp_path, str(number)) for number in range(1100)]
+
+    def begun():
+        return [Call(tmp_path, path.name) for path in tmp_path.iterdir() if not path.suffix]
+
+    def interrupt_once(_):
+        monkeypatch.undo()
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(client._session.finishing, "mark", interrupt_once)
+    with pytest.raises(KeyboardInterrupt) as caught:
+        client.map(work, [*calls, FailsToPickle(lambda: len(begun()) == 2)])
+    time.sleep(KILL_SECONDS)
+    for call in calls:
+        call.let_end()
+    run_on_all_slots(client)
     assert [call.events() for call in begun()] == [["begin", "end"]] * 2
     assert caught.value.__traceback__ is not None
 
