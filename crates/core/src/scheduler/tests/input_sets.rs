@@ -65,7 +65,10 @@ fn a_worker_learns_the_members_once_and_then_only_changes() {
             WorkerOrder::UpdateSet { members, .. } => Some(format!("update {}", members.len())),
             WorkerOrder::ForgetSet { .. } => Some("forget".to_owned()),
             WorkerOrder::Base(ToWorker::Compute(it)) => Some(format!("compute with {}", it.inputs.len())),
-            WorkerOrder::Base(_) | WorkerOrder::Discard { .. } => None,
+            WorkerOrder::Base(_)
+            | WorkerOrder::Discard { .. }
+            | WorkerOrder::LetCallFinish { .. }
+            | WorkerOrder::StopCalls { .. } => None,
         };
         outputs.to_workers.into_iter().filter_map(describe).collect::<Vec<_>>()
     };
