@@ -69,9 +69,14 @@ fn describe(
     process: &Weak<Process>,
     number: u64,
 ) -> Option<(Arc<FinishingCall>, CallDescription)> {
-    let query = json!({"subject": "unneeded", "task": number}).to_string();
+    // The package of release 0.3 takes this for a query about its profile. It needs the other fields, and has no rows.
+    let query = json!({"subject": "unneeded", "task": number, "start": null, "stop": null, "rows_max": 0}).to_string();
     while call.strong_count() > 0 {
         let answer = process.upgrade()?.profiles()?.ask(&query);
+        if answer.as_deref() == Some(b"[]".as_slice()) {
+            // That package cannot stop between two calls, so its task is killed.
+            return Some((call.upgrade()?, CallDescription { is_harmless_to_stop: true, ..Default::default() }));
+        }
         if let Some(description) = answer.and_then(|answer| serde_json::from_slice(&answer).ok()) {
             return Some((call.upgrade()?, description));
         }
