@@ -12,6 +12,7 @@ from types import FrameType
 from typing import Final
 
 from starling._protocol import main_thread, task_keys
+from starling._protocol.dask_names import TASK_MODULE
 from starling.errors import FutureCancelledError
 
 _SLOT_MODULES: Final = ("starling._worker.slot", "starling._worker.store_waits.lending")
@@ -36,7 +37,7 @@ def check() -> None:
 def is_runner(frame: FrameType) -> bool:
     """True for a function of Starling, or one with which Dask evaluates the nodes of a graph."""
     module = module_of(frame)
-    return module.startswith("starling.") or module == "dask._task_spec"
+    return module.startswith("starling.") or module == TASK_MODULE
 
 
 def module_of(frame: FrameType) -> str:

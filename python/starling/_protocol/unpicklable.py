@@ -8,6 +8,8 @@ import itertools
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from starling._protocol.dask_names import TASK_MODULE
+
 _ADVICE: Final = "create that object inside the task, or pass what is needed to create it, such as a path or an address"
 _DEPTH_MAX: Final = 20
 _ITEMS_MAX: Final = 10_000
@@ -69,7 +71,7 @@ def _is_task_of_dask(value: object) -> bool:
 def _parts_of_call(call: Call, name_of: Callable[[Any], str]) -> Iterator[_Part]:
     name = name_of(call.func)
     # Dask and Starling wrap calls and containers in calls of their own, which mean nothing to the user.
-    is_wrapper = str(getattr(call.func, "__module__", "")).startswith(("dask._task_spec", "starling."))
+    is_wrapper = str(getattr(call.func, "__module__", "")).startswith((TASK_MODULE, "starling."))
     parameters = _positional_names(call.func)
     yield _Part(call.func, None if is_wrapper else f"the function {name}")
     for index, argument in enumerate(call.args):
