@@ -13,6 +13,7 @@ from starling import errors
 from starling._core import error_files
 from starling._protocol import error_format, oom, task_keys, wire
 from starling._protocol.exception_pickles import cut_middle
+from starling._protocol.urls import without_credentials
 from starling._protocol.wire import Received
 from starling._worker import events
 
@@ -32,6 +33,8 @@ def raised_frame(
     text, pickled = error_format.pack(_for_client(error), error_files.store)
     if key is not None:
         pickled = error_format.with_key(pickled, key)
+    # The dashboard shows this text to other users. The exception itself keeps its message.
+    text = without_credentials(text)
     if not reschedule:
         events.current().log_line("ERROR", f"{name} has failed: {text}")
     message = cut_middle(text.encode(errors="replace"), _MESSAGE_BYTES_MAX)
