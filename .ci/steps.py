@@ -356,7 +356,7 @@ OPTIONAL = [
         "STARLING_PROGRAM=target/debug/node dashboard/check --nodes",
         needs=(*FULL, "page"),
         load=ALONE,
-        paths=("dashboard", "crates/observe", "crates/page"),
+        paths=("dashboard", "crates/observe", "crates/page", "python/starling/_computations/publishing.py"),
     ),
     Step(
         "deploy-lints",

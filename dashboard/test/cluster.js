@@ -5,11 +5,15 @@ import { once } from "node:events";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { fileURLToPath } from "node:url";
 
 import { until } from "./browser.js";
 
 const PROGRAM = process.env.STARLING_PROGRAM;
 if (!PROGRAM) throw new Error("name the program of the nodes in STARLING_PROGRAM");
+/** The interpreter that `python/check --install` provides, and the folder of the package. */
+export const PYTHON = fileURLToPath(new URL("../../target/python/bin/python", import.meta.url));
+const PYTHONPATH = fileURLToPath(new URL("../../python", import.meta.url));
 
 /** Starts one node per name, with these extra options. Each can be elected leader and serves a dashboard. */
 export async function startCluster(names, options = []) {
@@ -17,9 +21,12 @@ export async function startCluster(names, options = []) {
   const processes = [];
   const nodes = [];
 
-  /** Starts the program. Its home directory has the cluster's secret. */
-  function run(...args) {
-    const child = spawn(PROGRAM, args, { cwd: home, env: { HOME: home, PATH: process.env.PATH } });
+  const run = (...args) => startProcess(PROGRAM, args);
+  const runPython = (...args) => startProcess(PYTHON, args);
+
+  /** The home directory of the process has the cluster's secret. */
+  function startProcess(program, args) {
+    const child = spawn(program, args, { cwd: home, env: { HOME: home, PATH: process.env.PATH, PYTHONPATH, STARLING_PROGRAM: PROGRAM } });
     const running = { child, ended: once(child, "close"), out: "", log: "" };
     child.stdout.on("data", (text) => (running.out += text));
     child.stderr.on("data", (text) => (running.log += text));
@@ -33,6 +40,15 @@ export async function startCluster(names, options = []) {
     const [code] = await running.ended;
     if (code !== 0) throw new Error(`node ${args.join(" ")} failed: ${running.log}`);
     return running.out;
+  }
+
+  /** Waits until the cluster survives the loss of its leader, and returns that node. */
+  function leaderOnceAllVote() {
+    return until("all nodes vote", async () => {
+      const { cluster } = await (await fetch(`${nodes[0].url}/api/v1/overview`)).json();
+      const voters = cluster.nodes.filter(({ votes }) => votes);
+      return voters.length === names.length && nodes.find(({ name }) => name === cluster.leader);
+    });
   }
 
   async function stop() {
@@ -54,5 +70,5 @@ export async function startCluster(names, options = []) {
     await stop();
     throw new Error(processes.map(({ log }) => log).join("\n"), { cause: error });
   }
-  return { home, nodes, run, answer, stop };
+  return { home, nodes, run, runPython, answer, leaderOnceAllVote, stop };
 }

@@ -116,10 +116,7 @@ test("the page works under the path of a proxy, and its cookie stays there", asy
 });
 
 test("the page goes on with its bars when the leader is killed", async (context) => {
-  const { leader } = await until("all nodes vote", async () => {
-    const { cluster: view } = await overview(cluster.nodes[0]);
-    return view.leader && view.nodes.filter(({ votes }) => votes).length === NAMES.length && view;
-  });
+  const { name: leader } = await cluster.leaderOnceAllVote();
   const node = cluster.nodes.find(({ name }) => name !== leader);
   const { page, errors } = await open(context, node, "tasks");
   const ask = () => sql(node, QUERY).ended;
