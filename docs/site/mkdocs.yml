@@ -57,6 +57,7 @@ nav:
       - changelog.md
   - Python:
       - python.md
+      - notebook.md
       - dask-differences.md
       - python-limits.md
       - object-stores.md
