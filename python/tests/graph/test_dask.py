@@ -37,7 +37,7 @@ def add(a: Any, b: Any) -> Any:
 def test_a_traceback_goes_from_the_program_to_its_task() -> None:
     with pytest.raises(TypeError) as raised:
         dask.delayed(add)(1, "a").compute()
-    assert [entry.name for entry in raised.traceback[1:]] == ["compute", "compute", "add"]
+    assert [entry.name for entry in raised.traceback[1:]] == ["compute", "compute", "run_computation", "add"]
 
 
 @pytest.mark.slow

@@ -16,6 +16,7 @@ import dask
 import pytest
 
 from starling._core.client_base import ClientBase
+from starling._core.scopes import Scope
 from starling._core.session import Session
 from starling._core.task import Failure
 from starling._dask_compat.graphs import Alias, DataNode, TaskRef
@@ -301,7 +302,7 @@ def test_only_the_futures_hold_tasks(target: Target) -> None:
 @pytest.mark.usefixtures("without_gc")
 def test_an_error_releases_the_tasks_that_were_submitted(target: Target) -> None:
     unpicklable = DaskTask("b", max, TaskRef("a"), (item for item in ()))
-    with pytest.raises(TypeError) as raised:
+    with pytest.raises(TypeError) as raised, Scope(target.session):
         submit_graph(graph_of(task("a"), unpicklable, wanted=["b"]), target, _RUNNERS, GRAPH_PASSES, read_settings())
     assert (target.session.has_submitted, live_keys(target.session)) == (True, set())
     assert raised.tb is not None
