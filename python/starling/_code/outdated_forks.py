@@ -118,11 +118,12 @@ class SetUpWatch:
 
 def has_subprocess() -> bool:
     """True if ending this process would end another, such as a service that a plugin starts once for each worker."""
-    assert sys.platform == "linux"
-    try:
-        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-    except ChildProcessError:
-        return False
+    # Only Linux has a fork server.
+    if sys.platform == "linux":
+        try:
+            os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        except ChildProcessError:
+            return False
     return True
 
 
