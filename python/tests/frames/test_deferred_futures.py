@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import re
 import threading
 
 import dask
@@ -135,7 +136,7 @@ def test_a_pending_future_has_a_progress_bar(client, totals, engine, capsys):
     future = client.compute(totals)
     threading.Timer(0.1, engine.start.set).start()
     starling.progress(future)
-    assert "1 of 1 tasks" in capsys.readouterr().err
+    assert re.search(r" (\d+) of \1 tasks\n$", capsys.readouterr().err)
 
 
 def test_closing_the_client_waits_until_a_write_has_removed_its_temporary_files(nodes, sales, tmp_path):
