@@ -50,7 +50,8 @@ def test_the_notebook_runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> N
     monkeypatch.setenv("PYTHONPATH", str(PACKAGE))
     notebook = nbformat.read(PACKAGE / "examples" / "posts.ipynb", as_version=4)
     nbclient.NotebookClient(notebook, timeout=120, resources={"metadata": {"path": str(tmp_path)}}).execute()
-    means = {cell.id: cell.outputs[0].data["text/plain"] for cell in notebook.cells if cell.id in ("frame", "query")}
+    # A progress bar may precede the result.
+    means = {cell.id: cell.outputs[-1].data["text/plain"] for cell in notebook.cells if cell.id in ("frame", "query")}
     assert ["3.5" in text for text in means.values()] == [True, True]
 
 
