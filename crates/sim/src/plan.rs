@@ -162,9 +162,9 @@ pub fn has_resources(resources: &Resources, requirements: &Requirements) -> bool
 }
 
 /// The names by which tasks can require a node: its name, its host, which another node shares, and the beginning of its
-/// id.
+/// id. That has 8 digits, since a shorter number is only a name.
 pub fn names(number: u8) -> [String; 3] {
-    [format!("node-{number}"), format!("host-{}", number / 2), format!("{number:02x}").repeat(3)]
+    [format!("node-{number}"), format!("host-{}", number / 2), format!("{number:02x}").repeat(4)]
 }
 
 fn random_resources(rng: &mut Rng) -> Resources {
