@@ -26,7 +26,12 @@ class Work(NamedTuple):
 
 def count_work(run: Callable[[], object], blocks: int, package: str) -> Work:
     """What the package's functions do on this thread. `run` is called twice: both tracers together would be slow."""
-    return Work(blocks, count_lines(run, package), count_allocations(run, package))
+    # A slow run imports what a quick one does not need, such as the progress bar. That is not work for the blocks.
+    while True:
+        module_count = len(sys.modules)
+        work = Work(blocks, count_lines(run, package), count_allocations(run, package))
+        if len(sys.modules) == module_count:
+            return work
 
 
 def count_lines(run: Callable[[], object], package: str) -> Counter[str]:

@@ -65,7 +65,7 @@ def test_planning_is_linear(client: Client, shape: str, monkeypatch: pytest.Monk
         arrays = SHAPES[shape](blocks)
         return count_work(lambda: plan(arrays), blocks, "starling")
 
-    # Imports would count for the smaller graph.
+    # Checks and caches of a first run would count for the smaller graph.
     plan(SHAPES[shape](SIZES[0]))
     small, large = map(measure, SIZES)
     assert large.lines["rewrite_blocks"]
