@@ -47,7 +47,8 @@ def ip(*commands: str, host: str | None = None) -> None:
 
 def role_of(process: psutil.Process) -> str:
     """What a process is: `dask`, or one of Starling's."""
-    words = " ".join(process.cmdline())
+    # The path of the environment may have our name, as that of the build cache has.
+    words = " ".join(process.cmdline()).replace(sys.prefix, "")
     marks = {
         "starling-keeper": "keeper",
         "starling-bridge": "bridge",
