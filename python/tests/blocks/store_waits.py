@@ -32,7 +32,7 @@ import pytest
 import s3fs
 import xarray as xr
 import zarr
-from block_runs import ANY_SIZE
+from block_runs import ANY_SIZE, rewrite
 from careless_functions import ReusingSource
 from dask._task_spec import Task
 from dask.dataframe.io.csv import _write_csv
@@ -275,6 +275,17 @@ def test_the_requests_for_the_versions_of_netcdf_files_overlap(store):
         np.testing.assert_array_equal((result * 2).compute(), VALUES * 2)
     assert overlapped.is_set()
     assert sum(request.method == "HEAD" for request in store.requests) == 4
+
+
+def test_a_reduction_of_remote_chunks_has_larger_tasks_than_one_of_local_chunks(store):
+    def count_reading_tasks(array):
+        expression = dask.base.collections_to_expr([da.from_zarr(array, inline_array=True).mean(0)]).optimize()
+        graph, _ = rewrite(expression, expression.__dask_keys__())
+        return sum(not node.dependencies for node in graph.nodes.values() if hasattr(node, "func"))
+
+    local = zarr.create_array(store.folder / "data/maps", shape=(64, 1024, 1024), chunks=(1, 1024, 1024), dtype="f4")
+    assert count_reading_tasks(local) == 64
+    assert count_reading_tasks(open_array(store, name="maps")) == 16
 
 
 def test_a_workers_old_listing_does_not_give_a_netcdf_file_its_old_layout(client, store):

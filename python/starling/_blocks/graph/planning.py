@@ -12,10 +12,10 @@ import numpy as np
 from starling._blocks.graph.forms import Compiler, Form
 from starling._blocks.graph.hoisting import hoist_invariants
 from starling._blocks.graph.outcomes import number_outcomes
-from starling._blocks.graph.regions import find_regions
+from starling._blocks.graph.regions import Readers, find_regions
 from starling._blocks.graph.table import Edges, Mask, Numbers, TaskTable
 from starling._blocks.graph.task_facts import TaskFacts
-from starling._dask_compat.joins import Join
+from starling._dask_compat.joins import Join, Reads
 from starling._graph.graph import Key, TaskGraph
 
 
@@ -54,9 +54,8 @@ def plan_fusion(graph: TaskGraph, fusible: set[Key], compiler: Compiler) -> Fusi
     is_end = is_kept | _find_borders(table, edges) if graph.has_separate_outcomes else is_kept
     is_mergeable = _find_mergeable(table, fusible, facts)
     is_reader = table.select_forms(form for form in forms if form.code.reads)
-    readers = np.flatnonzero(is_mergeable & is_reader).tolist()
-    unknown_readers = [task for task in readers if facts.has_unknown_cost(task)]
-    regions = find_regions(table, edges, is_mergeable, is_end, unknown_readers, graph.block_bytes // 4)
+    readers = _describe_readers(np.flatnonzero(is_mergeable & is_reader).tolist(), facts)
+    regions = find_regions(table, edges, is_mergeable, is_end, readers, graph.block_bytes // 4)
 
     owners = _number_owners(len(table), regions)
     crosses = owners[edges.sources] != owners[edges.readers]
@@ -71,6 +70,13 @@ def plan_fusion(graph: TaskGraph, fusible: set[Key], compiler: Compiler) -> Fusi
     is_program[edges.readers[edges.sources >= given_count]] = True
     hoisted_count = len(table) - given_count
     return FusionPlan(table, hoisted_count, regions, owners, crossings, is_kept, is_exported, is_merged, is_program)
+
+
+def _describe_readers(tasks: list[int], facts: TaskFacts) -> Readers:
+    not_local = [task for task in tasks if facts.of(task).reads > Reads.LOCAL]
+    of_unknown_cost = [task for task in not_local if facts.has_unknown_cost(task)]
+    remote_count = len(not_local) - len(of_unknown_cost)
+    return Readers(of_unknown_cost, are_mostly_remote=2 * remote_count > len(tasks))
 
 
 def _find_mergeable(table: TaskTable, fusible: set[Key], facts: TaskFacts) -> Mask:

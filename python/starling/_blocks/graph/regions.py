@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -28,9 +28,18 @@ _REDUCING_REGIONS_MIN: Final = 256
 decides the order of sums, so it cannot follow the cluster, and has to suffice for a large one."""
 _SPLIT_ELEMENTS_MIN: Final = 4_000_000
 """It may always read so many for each of its results, since moving a result costs almost as much as reading them."""
+_REMOTE_SPLIT_ELEMENTS_MIN: Final = 8_000_000
+"""The same for a remote store. A task sends its requests together, and each further one has to open its files again."""
 _SMALL_GRAPH_REGIONS_MIN: Final = 8
 """But even a small graph keeps this number of regions."""
 _ROUNDS_MAX: Final = 3
+
+
+class Readers(NamedTuple):
+    """What is known of the tasks that read from sources."""
+
+    of_unknown_cost: list[int]
+    are_mostly_remote: bool
 
 
 @dataclasses.dataclass(frozen=True)
@@ -51,10 +60,10 @@ class _Tasks:
 
 
 def find_regions(
-    table: TaskTable, edges: Edges, is_mergeable: Mask, is_end: Mask, unknown_readers: list[int], block_elements: int
+    table: TaskTable, edges: Edges, is_mergeable: Mask, is_end: Mask, readers: Readers, block_elements: int
 ) -> list[list[int]]:
     """The tasks of each region with several. An *end* joins no dependent. A block that a task generates counts as one
-    that it reads, with `block_elements`. The `unknown_readers` are the tasks whose sources have an unknown cost."""
+    that it reads, with `block_elements`."""
     if not is_mergeable.any():
         return []
     tasks = _add_junctions(_describe_tasks(table, edges, is_mergeable, is_end))
@@ -69,12 +78,13 @@ def find_regions(
     # A block that leaves its region anyway would keep the region's other results alive. So each round starts afresh,
     # and keeps apart the blocks that the round before could not join with all their dependents.
     for _ in range(_ROUNDS_MAX):
-        regions = Contraction(tasks.sources, calls, reads, is_exported.tolist(), unknown_readers)
+        regions = Contraction(tasks.sources, calls, reads, is_exported.tolist(), readers.of_unknown_cost)
         leaving = _align(regions, tasks, set(np.flatnonzero(~is_exported).tolist()), gathers, limits)
         if not leaving:
             break
         is_exported[list(leaving)] = True
-    reads_max = _combined_reads_max(sum(reads), regions.mean_outputs_of_readers())
+    split_elements = _REMOTE_SPLIT_ELEMENTS_MIN if readers.are_mostly_remote else _SPLIT_ELEMENTS_MIN
+    reads_max = _combined_reads_max(sum(reads), split_elements * regions.mean_outputs_of_readers())
     _combine_partials(regions, tasks, gathers, limits._replace(read_elements=reads_max))
 
     task_count = len(table)
@@ -87,9 +97,9 @@ def find_regions(
     return found
 
 
-def _combined_reads_max(total: int, results_per_region: float) -> float:
+def _combined_reads_max(total: int, split_elements: float) -> float:
     """The elements that a region with several partial results may read, in a graph that reads `total`."""
-    share = max(total / _REDUCING_REGIONS_MIN, _SPLIT_ELEMENTS_MIN * results_per_region)
+    share = max(total / _REDUCING_REGIONS_MIN, split_elements)
     return min(share, total / _SMALL_GRAPH_REGIONS_MIN, _READ_ELEMENTS_MAX)
 
 
