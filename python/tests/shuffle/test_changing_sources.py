@@ -188,7 +188,7 @@ def test_a_change_fails_if_the_program_has_seen_a_part(cluster: Cluster, tmp_pat
     if is_seeded:
         assert sorted(itertools.chain(rows, *cluster.client.gather(futures))) == ALL_ROWS
     else:
-        with pytest.raises(StarlingError, match=r"task draw.* gave a different output.*already received.*: seed"):
+        with pytest.raises(StarlingError, match=r"task write.* gave a different output.*already received.*: seed"):
             cluster.client.gather(futures)
 
 
@@ -234,7 +234,8 @@ def test_a_shuffle_on_the_engine_has_each_row_once(cluster: Cluster, tmp_path: P
     for number, ids in enumerate(np.split(np.arange(count), 8)):
         # `to_dask` has to find out whether these integers have NULLs.
         pd.DataFrame({"id": ids}).to_parquet(tmp_path / f"{number}.parquet")
-    keyed = f"SELECT id, CAST(random() * 1e9 AS BIGINT) AS k FROM '{tmp_path}/*.parquet'"
+    # An unoptimized program is slow for each partition of a window.
+    keyed = f"SELECT id, CAST(random() * 1000 AS BIGINT) AS k FROM '{tmp_path}/*.parquet'"
     rows = cluster.client.sql(f"SELECT id, count(*) OVER (PARTITION BY k) AS n FROM ({keyed})").to_dask()
     wait(rows, TIMEOUT_SECONDS)
     cluster.kill_victim()
