@@ -55,6 +55,27 @@ def test_a_scan_has_a_task_for_each_16_mb_that_it_reads(narrow, sales):
     assert stage_tasks(narrow, "SELECT sum(price) FROM sales", sales=sales) == [1, 3]
 
 
+def test_a_wide_column_counts_by_its_size(narrow, tmp_path):
+    rows = 6_000
+    for number in range(FILES):
+        small = {f"flag{index}": np.zeros(rows, "i1") for index in range(9)}
+        table = pa.table({"text": ["x" * 2_600] * rows, **small})
+        pq.write_table(table, tmp_path / f"{number}.parquet", compression="none", use_dictionary=False)
+    assert stage_tasks(narrow, "SELECT max(md5(text)) FROM notes", notes=str(tmp_path)) == [1, 6]
+    assert stage_tasks(narrow, "SELECT sum(flag3) FROM notes", notes=str(tmp_path)) == [1, 2]
+
+
+def test_a_scan_is_cut_within_the_files_that_may_match(narrow, sales):
+    # The first and the last file are excluded, and belong to different partitions.
+    first, last = ROWS + 5, (FILES - 1) * ROWS - 5
+    query = f"SELECT sum(id), count(price), sum(price) FROM sales WHERE id BETWEEN {first} AND {last}"
+    assert stage_tasks(narrow, query, sales=sales) == [1, 4]
+    plan = "\n".join(narrow.sql(f"EXPLAIN {query}", sales=sales).to_pandas()["plan"])
+    assert not re.search(r"[05]\.parquet:[1-9]", plan), "an excluded file is divided"
+    ids = sum(range(first, last + 1))
+    assert narrow.sql(query, sales=sales).to_pandas().values.tolist() == [[ids, last - first + 1, ids / 2]]
+
+
 def test_a_scan_that_skips_its_files_or_stops_early_keeps_few_tasks(narrow, sales):
     assert stage_tasks(narrow, "SELECT * FROM sales WHERE id = 7", sales=sales) == [2]
     assert stage_tasks(narrow, "SELECT * FROM sales ORDER BY price DESC LIMIT 3", sales=sales) == [2]

@@ -4,6 +4,7 @@
 //! partition or several, and on the order within each. So a scan of several may get more: each is cut into consecutive
 //! pieces, which keeps the order of its rows.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use datafusion::common::config::ConfigOptions;
@@ -19,7 +20,7 @@ use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMerge
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, replace_children_if_necessary};
 
 use super::is_automatic;
-use super::read_bytes::{file_bytes, partition_bytes};
+use super::read_bytes::{file_bytes, partition_reads};
 use crate::codec::file_scan::file_scan_config;
 use crate::plan::cardinality::PlanEstimate;
 use crate::plan::low_memory::PARTITIONS_MAX;
@@ -117,15 +118,17 @@ fn divide_scan(plan: &Plan, task_bytes: u64) -> Result<Plan> {
     let Some(scan) = file_scan_config(plan).filter(|scan| scan.output_partitioning.is_none()) else {
         return Ok(Arc::clone(plan));
     };
-    let counts = piece_counts(&partition_bytes(scan, plan.schema().fields().len()), task_bytes);
+    let reads = partition_reads(scan);
+    let sizes: Vec<u64> = reads.iter().map(|read| read.nbytes).collect();
+    let counts = piece_counts(&sizes, task_bytes);
     if counts.iter().all(|count| *count == 1) {
         return Ok(Arc::clone(plan));
     }
     let mut template = scan.clone();
     template.file_groups.clear();
     let mut groups = Vec::new();
-    for (group, count) in scan.file_groups.iter().zip(counts) {
-        groups.extend(divide_group(&template, group, count)?);
+    for ((group, read), count) in scan.file_groups.iter().zip(reads).zip(counts) {
+        groups.extend(divide_group(&template, group, read.files, count)?);
     }
     Ok(DataSourceExec::from_data_source(FileScanConfigBuilder::from(template).with_file_groups(groups).build()))
 }
@@ -144,18 +147,40 @@ pub(super) fn piece_counts(sizes: &[u64], task_bytes: u64) -> Vec<usize> {
     counts
 }
 
-/// Cuts the files of a partition into ranges of bytes if their format allows that, and otherwise between files.
-fn divide_group(template: &FileScanConfig, group: &FileGroup, count: usize) -> Result<Vec<FileGroup>> {
+/// Cuts a partition within the files that may match. Those before and after them cost nothing, and join the outer pieces.
+fn divide_group(
+    template: &FileScanConfig,
+    group: &FileGroup,
+    matching: Range<usize>,
+    count: usize,
+) -> Result<Vec<FileGroup>> {
     if count == 1 {
         return Ok(vec![group.clone()]);
     }
-    let mut scan = template.clone();
-    scan.file_groups = vec![group.clone()];
-    if let Some(divided) = scan.file_source.repartitioned(count, 0, None, &scan)? {
-        return Ok(divided.file_groups);
+    let files = group.files();
+    let mut pieces = divide_files(template, &files[matching.clone()], count)?;
+    if let Some(first) = pieces.first_mut() {
+        first.splice(..0, files[..matching.start].iter().cloned());
     }
-    let pieces = split_evenly(group.files().to_vec(), count, PartitionedFile::effective_size);
+    match pieces.last_mut() {
+        Some(last) => last.extend_from_slice(&files[matching.end..]),
+        None => return Ok(vec![group.clone()]),
+    }
     Ok(pieces.into_iter().map(FileGroup::new).collect())
+}
+
+/// Cuts files into ranges of bytes if their format allows that, and otherwise between files.
+fn divide_files(
+    template: &FileScanConfig,
+    files: &[PartitionedFile],
+    count: usize,
+) -> Result<Vec<Vec<PartitionedFile>>> {
+    let mut scan = template.clone();
+    scan.file_groups = vec![FileGroup::new(files.to_vec())];
+    Ok(match scan.file_source.repartitioned(count, 0, None, &scan)? {
+        Some(divided) => divided.file_groups.into_iter().map(FileGroup::into_inner).collect(),
+        None => split_evenly(files.to_vec(), count, PartitionedFile::effective_size),
+    })
 }
 
 /// Cuts items into at most `count` consecutive pieces of similar size. Only the one piece of no items is empty.
