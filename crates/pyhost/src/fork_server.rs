@@ -54,6 +54,11 @@ impl ForkServer {
         }
     }
 
+    /// True unless it is stopped.
+    pub(crate) fn is_forking(&self) -> bool {
+        self.process.lock().is_some()
+    }
+
     /// A new process in its own group, which serves this socket. `None` if the server is not ready, or has failed.
     pub(crate) fn fork(&self, slot_socket: &OwnedFd) -> Option<SlotProcess> {
         let request = || {
@@ -87,7 +92,7 @@ impl ForkServer {
 #[derive(Default)]
 pub(crate) struct ForkState {
     is_outdated: AtomicBool,
-    has_run_task: AtomicBool,
+    is_used: AtomicBool,
 }
 
 impl ForkState {
@@ -96,15 +101,15 @@ impl ForkState {
         self.is_outdated.store(true, Ordering::Relaxed);
     }
 
-    /// Records that a task starts in the process.
+    /// Records that the process runs a task, or a call that its successor would not repeat.
     pub(crate) fn mark_used(&self) {
-        self.has_run_task.store(true, Ordering::Relaxed);
+        self.is_used.store(true, Ordering::Relaxed);
     }
 
-    /// A process that has run a task stays: it may hold the task's state, and would have its libraries without a fork
-    /// too.
+    /// A process that is used stays: it may hold the state of those calls, and would have their libraries without a
+    /// fork too.
     pub(crate) fn needs_replacement(&self) -> bool {
-        self.is_outdated.load(Ordering::Relaxed) && !self.has_run_task.load(Ordering::Relaxed)
+        self.is_outdated.load(Ordering::Relaxed) && !self.is_used.load(Ordering::Relaxed)
     }
 }
 

@@ -145,9 +145,14 @@ impl PythonHost {
         self.processes.lock()
     }
 
+    /// The slots of all workers of this process, and at least 1.
+    pub(crate) fn slots(&self) -> usize {
+        self.slots.load(Ordering::Relaxed).max(1)
+    }
+
     /// The number of processes that are kept for later tasks. As many again are kept for tasks with an allocation.
     fn idle_max(&self) -> usize {
-        self.slots.load(Ordering::Relaxed).max(1)
+        self.slots()
     }
 
     fn tasks_max(&self) -> usize {
@@ -200,14 +205,14 @@ impl PythonHost {
             return Ok(slot);
         }
         preparing(|| {
-            self.fork_server_for(&worker, &allocation).inspect(|server| server.wait_until_ready());
+            let fork_server = self.fork_server_for(&worker, &allocation).inspect(|server| server.wait_until_ready());
             let mut slot = match memory {
                 None => self.spawn(&worker, &allocation, 0)?,
                 Some(memory) => memory.wait_in_queue(|| {
                     let nbytes = if let ProcessRequirement::WithMemory(nbytes) = requirement {
                         nbytes
                     } else {
-                        memory.typical_bytes()
+                        memory.typical_bytes(fork_server.is_some_and(ForkServer::is_forking))
                     };
                     let has_capacity = || memory.has_capacity(&self.processes_within(memory), nbytes);
                     acquire_idle().map(Ok).or_else(|| has_capacity().then(|| self.spawn(&worker, &allocation, nbytes)))

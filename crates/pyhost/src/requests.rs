@@ -184,6 +184,9 @@ fn run(host: &PythonHost, node: &CurrentNode, call: SetUpCall, sets_up: bool) ->
     let mut slot = acquire_prepared(host, node)?;
     // Other threads see the effects of the call without repeating it.
     let sets_up = sets_up && !slot.process().is_thread();
+    if !sets_up {
+        slot.process().fork.mark_used();
+    }
     let answer = match slot.out_of_band(node, |slot| slot.run_call(&call))? {
         Outcome::Returned(value) => {
             // Another call has finished meanwhile. This process would run the two in a different order than the others.
@@ -191,6 +194,9 @@ fn run(host: &PythonHost, node: &CurrentNode, call: SetUpCall, sets_up: bool) ->
                 slot.process().retire();
             }
             let is_dropped = sets_up && !worker.setup.push(call, &slot.process().setup, restarts);
+            if is_dropped {
+                slot.process().fork.mark_used();
+            }
             Answer::Returned { value, is_dropped }
         }
         Outcome::Raised { message, data } => Answer::Failed(FailureCause::Raised { message, data }),

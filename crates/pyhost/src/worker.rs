@@ -43,6 +43,8 @@ pub(crate) struct PythonWorker {
     pub(crate) siblings: SiblingGroups,
     /// `None` without a memory limit, or without processes.
     pub(crate) memory: Option<Arc<WorkerMemory>>,
+    /// Set once the node has described the worker.
+    pub(crate) slots: OnceLock<usize>,
     shared_cores: OnceLock<Option<Arc<SharedCores>>>,
     /// Limits the calls that need no slot.
     pub(crate) calls: Semaphore,
@@ -64,6 +66,7 @@ impl PythonWorker {
             finishing: FinishingCalls::default(),
             siblings: SiblingGroups::default(),
             memory,
+            slots: OnceLock::new(),
             shared_cores: OnceLock::new(),
             calls: Semaphore::new(CALLS_MAX),
             devices: OnceLock::new(),
@@ -88,6 +91,7 @@ impl PythonWorker {
         });
         // A request may arrive before the node has described its worker.
         if let Some(info) = node.worker_info() {
+            worker.slots.get_or_init(|| info.nthreads as usize);
             worker.devices.get_or_init(|| device_ids(&info.resources).into_iter().map(str::to_owned).collect());
             worker.shared_cores.get_or_init(|| {
                 let total = info.resources.keys().find_map(|name| shared_cores(name))?;

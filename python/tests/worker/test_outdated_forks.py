@@ -124,6 +124,13 @@ def test_the_forks_that_ran_the_call_are_replaced_before_their_first_task(client
     assert first_process not in client.run_once(os.getpid).values()
 
 
+def test_a_fork_keeps_what_a_single_call_has_made(client):
+    [process] = client.run_once(os.getpid).values()
+    client.run(set_mode)
+    assert in_new_process(client)["mode"] == "fast"
+    assert psutil.Process(process).status() != psutil.STATUS_ZOMBIE
+
+
 def test_a_replaced_fork_does_not_tear_its_plugin_down(client, tmp_path):
     client.register_plugin(SetsMode(tmp_path / "torn-down"))
     assert client.submit(describe).result()["mode"] == "fast"

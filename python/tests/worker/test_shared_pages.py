@@ -15,11 +15,16 @@ SLOTS = 8
 
 
 @pytest.fixture
-def forks(program, tmp_path):
-    """A worker whose processes share 200 MB, so that three would exceed its limit if each counted them."""
+def environment(program, tmp_path):
+    """That of a node whose processes share 200 MB."""
     (tmp_path / "ballast.py").write_text("data = bytearray(b'x') * 200_000_000\n")
     path = os.pathsep.join([str(tmp_path), *filter(None, [os.environ.get("PYTHONPATH")])])
-    environment = {"STARLING_IMPORTS": "ballast", "PYTHONPATH": path}
+    return {"STARLING_IMPORTS": "ballast", "PYTHONPATH": path}
+
+
+@pytest.fixture
+def forks(environment):
+    """Three processes would exceed this worker's limit if each counted the shared pages."""
     options = {"n_workers": 1, "threads_per_worker": SLOTS, "memory_limit": "700MB", "dashboard_address": None}
     with Client(set_as_default=False, env=environment, **options) as client:
         yield client
@@ -42,6 +47,14 @@ def test_all_slots_run_at_once_and_the_metrics_count_the_pages_once(forks, tmp_p
     assert forks.gather(futures) == [SLOTS] * SLOTS
     (worker,) = forks.scheduler_info()["workers"].values()
     assert worker["metrics"]["memory"] < 700e6
+
+
+def test_the_workers_of_a_node_divide_the_pages(environment):
+    options = {"n_workers": 4, "threads_per_worker": 1, "memory_limit": "200MB", "dashboard_address": None}
+    with Client(set_as_default=False, env=environment, **options) as client:
+        # A process over its limit is killed at the second poll.
+        futures = [client.submit(time.sleep, 1, workers=[worker], pure=False) for worker in client.nthreads()]
+        assert client.gather(futures) == [None] * 4
 
 
 def test_a_fork_that_grows_is_killed(forks):

@@ -89,10 +89,10 @@ impl WorkerGuard {
     fn check_memory(&mut self, host: &PythonHost) -> Duration {
         let memory = &self.memory;
         let processes = host.processes_within(memory);
-        refresh_shared_bytes(&processes);
         for process in &processes {
             process.memory.record(process.measure_bytes());
         }
+        refresh_shared_bytes(&processes);
         let nbytes = own_bytes(&processes) + shared_bytes(&processes);
         memory.nbytes.store(nbytes, Ordering::Relaxed);
         let usage = memory.worker.report(nbytes);
@@ -119,10 +119,13 @@ impl WorkerGuard {
     }
 }
 
-/// Reads the shared bytes of the processes whose figures are the oldest, as far as the time of a poll allows.
+/// Reads the shared bytes of the processes whose figures are the oldest, as far as the time of a poll allows. The next
+/// poll uses them.
 fn refresh_shared_bytes(processes: &[Arc<Process>]) {
+    // One with children of its own has just counted none. It shares its whole heap with them, but only until they exit.
+    let sharing = processes.iter().filter(|process| process.memory.shared_bytes() > 0);
     let mut stale: Vec<(Instant, &Arc<Process>)> =
-        processes.iter().filter_map(|process| Some((process.meter.stale_since()?, process))).collect();
+        sharing.filter_map(|process| Some((process.meter.stale_since()?, process))).collect();
     stale.sort_by_key(|(since, _)| *since);
     let deadline = Instant::now() + REFRESH_TIME_MAX;
     for (_, process) in stale {

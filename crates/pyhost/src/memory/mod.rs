@@ -1,7 +1,7 @@
 //! Enforces a worker's memory limit on its Python processes.
 //!
 //! The processes count toward the worker's spill and pause thresholds, and the pages that they share with their fork
-//! server count once. In addition:
+//! server count once for the node. In addition:
 //!
 //! | when | what happens | where |
 //! |---|---|---|
@@ -12,16 +12,19 @@
 mod guard;
 mod queue;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use starling_runtime::memory::TaskProcessMemory;
 use starling_runtime::processes::ForkBytes;
 
 pub(crate) use self::guard::guard;
 pub(crate) use self::queue::AdmissionQueue;
+use crate::pool::PythonHost;
 use crate::process::Process;
 
 /// The percentage of the limit above which processes that have grown are replaced.
@@ -40,8 +43,8 @@ pub(crate) struct WorkerMemory {
     worker: TaskProcessMemory,
     /// The bytes of all processes at the last poll.
     nbytes: AtomicU64,
-    /// The own bytes of the latest process after its first task, as an estimate of what a new process adds.
-    typical_bytes: AtomicU64,
+    /// The size of the latest process after its first task, as an estimate for a new process.
+    typical_bytes: Mutex<ForkBytes>,
     queue: AdmissionQueue,
     is_paused: AtomicBool,
 }
@@ -103,7 +106,7 @@ impl WorkerMemory {
         WorkerMemory {
             worker,
             nbytes: AtomicU64::new(0),
-            typical_bytes: AtomicU64::new(0),
+            typical_bytes: Mutex::default(),
             queue: AdmissionQueue::default(),
             is_paused: AtomicBool::new(false),
         }
@@ -145,7 +148,7 @@ impl WorkerMemory {
             process.meter.refresh();
             let nbytes = process.measure_bytes();
             memory.first_bytes.store(nbytes.total().max(1), Ordering::Relaxed);
-            self.typical_bytes.store(nbytes.own.max(1), Ordering::Relaxed);
+            *self.typical_bytes.lock() = nbytes;
         } else if memory.needs_measuring.swap(false, Ordering::Relaxed)
             && self.has_grown(process, process.measure_bytes().total())
         {
@@ -155,9 +158,17 @@ impl WorkerMemory {
     }
 }
 
-/// The bytes that these processes shared at the last poll. All are forks of one server, so they share the same pages.
+/// The shared bytes of the last poll that count for the workers of these processes. All processes of a node are forks of
+/// one server, and so share the same pages. Its workers divide them by their slots.
 fn shared_bytes(processes: &[Arc<Process>]) -> u64 {
-    processes.iter().map(|process| process.memory.shared_bytes.load(Ordering::Relaxed)).max().unwrap_or(0)
+    let nbytes = processes.iter().map(|process| process.memory.shared_bytes()).max().unwrap_or(0);
+    let node_slots = PythonHost::get().map_or(1, PythonHost::slots);
+    let mut worker_slots = BTreeMap::new();
+    for process in processes {
+        worker_slots.insert(process.worker.node, process.worker.slots.get().copied().unwrap_or(node_slots));
+    }
+    let slots = worker_slots.values().sum::<usize>().min(node_slots);
+    nbytes * slots as u64 / node_slots as u64
 }
 
 impl ProcessMemory {
@@ -171,8 +182,12 @@ impl ProcessMemory {
         self.own_bytes.load(Ordering::Relaxed)
     }
 
+    fn shared_bytes(&self) -> u64 {
+        self.shared_bytes.load(Ordering::Relaxed)
+    }
+
     fn total_bytes(&self) -> u64 {
-        self.own_bytes() + self.shared_bytes.load(Ordering::Relaxed)
+        self.own_bytes() + self.shared_bytes()
     }
 
     /// Accounts at least this size for the process until its next task finishes.

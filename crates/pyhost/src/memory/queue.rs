@@ -85,8 +85,9 @@ impl WorkerMemory {
     }
 
     /// The bytes that a new process is expected to add.
-    pub(crate) fn typical_bytes(&self) -> u64 {
-        self.typical_bytes.load(Ordering::Relaxed)
+    pub(crate) fn typical_bytes(&self, is_fork: bool) -> u64 {
+        let nbytes = *self.typical_bytes.lock();
+        if is_fork { nbytes.own } else { nbytes.total() }
     }
 
     /// True if a process of this size fits in addition to `processes`, or if waiting for them would not help.
