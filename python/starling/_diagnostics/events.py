@@ -17,7 +17,6 @@ from starling import _fallbacks, errors
 from starling._core.durations import deadline
 from starling._core.rpc_request import RpcRequest
 from starling._core.session import Session
-from starling._diagnostics.summaries import COMPUTATIONS_TOPIC, RESUME_TOPIC
 from starling._protocol import event_format
 from starling._protocol.bundle_format import NOTICE_TOPIC
 from starling._protocol.call_format import StandIn
@@ -29,15 +28,8 @@ Handler: TypeAlias = Callable[[Event], object]
 
 _KEYS_TOPIC: Final = "starling.python.keys"
 """An internal topic whose last event says whether any plugin needs task keys."""
-_INTERNAL_TOPICS: Final = (
-    _KEYS_TOPIC,
-    NOTICE_TOPIC,
-    COMPUTATIONS_TOPIC,
-    RESUME_TOPIC,
-    event_format.JOURNAL_TOPIC,
-    event_format.NATIVE_CALLS_TOPIC,
-    event_format.STORE_TRAFFIC_TOPIC,
-)
+_INTERNAL_PREFIX: Final = "starling.python."
+"""That of all topics that Starling uses itself."""
 _EVENTS_MAX: Final = 1000
 _CLOSE_SECONDS: Final = 3.0
 """How long a closing client may spend handling the remaining events."""
@@ -49,7 +41,7 @@ _logger: Final = logging.getLogger("starling.client")
 
 def topics(session: Session) -> list[str]:
     """The names of the users' topics."""
-    return [name for name in session.rpc("topic", request="names") if name not in _INTERNAL_TOPICS]
+    return [name for name in session.rpc("topic", request="names") if not name.startswith(_INTERNAL_PREFIX)]
 
 
 def read(session: Session, topic: str) -> tuple[Event, ...]:
