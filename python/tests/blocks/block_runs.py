@@ -131,8 +131,12 @@ def records_with_rules():
     return [record for record in (*all_records(), COMPOSED) if record.rule]
 
 
+def needs_domain_libraries(record):
+    return record.package in ("xclim", "xgcm", "xhistogram", "xskillscore")
+
+
 def needs_libraries(record):
-    is_optional = record.package in ("flox", "numbagg", "xclim", "xgcm", "xhistogram", "xskillscore")
+    is_optional = record.package in ("flox", "numbagg") or needs_domain_libraries(record)
     calls_numbagg = record.name in ("dask:_numbagg_nanquantile", "xarray:_dtype_push", "xarray:_push")
     return is_optional or calls_numbagg or record.access is Access.WRITES
 

@@ -15,7 +15,18 @@ import pytest
 import xarray as xr
 import xgcm.gridops
 import xhistogram.core
-from block_runs import call, compute, load_kernels, observe, outcomes, random_block, random_shape
+from block_runs import (
+    assert_rule_is_checked,
+    call,
+    compute,
+    load_kernels,
+    needs_domain_libraries,
+    observe,
+    outcomes,
+    random_block,
+    random_shape,
+    records_with_rules,
+)
 from dask.array import reductions
 from numba.core import event
 from test_block_rules import CASES, any_block, assert_same, check_cases, check_exact, pick, some_axes
@@ -29,6 +40,14 @@ from xskillscore.core import np_deterministic
 @pytest.fixture(autouse=True, scope="module")
 def _kernels():
     load_kernels()
+
+
+RECORDS = [record for record in records_with_rules() if needs_domain_libraries(record)]
+
+
+@pytest.mark.parametrize("record", RECORDS, ids=lambda record: record.name)
+def test_each_rule_has_its_helpers_and_a_check_that_a_wrong_rule_fails(record):
+    assert_rule_is_checked(record)
 
 
 def test_grouped_quantiles_keep_their_bits():

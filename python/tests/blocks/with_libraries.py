@@ -28,6 +28,7 @@ from block_runs import (
     compute,
     get,
     load_kernels,
+    needs_domain_libraries,
     needs_libraries,
     observe,
     outcomes,
@@ -92,7 +93,10 @@ def test_grouped_reductions_are_those_of_each_engine(engine):
         check_cases(case, "chunk_reduce", "aggregate", factor=0.4)
 
 
-@pytest.mark.parametrize("record", list(filter(needs_libraries, records_with_rules())), ids=lambda record: record.name)
+RECORDS = [record for record in records_with_rules() if needs_libraries(record) and not needs_domain_libraries(record)]
+
+
+@pytest.mark.parametrize("record", RECORDS, ids=lambda record: record.name)
 def test_each_rule_has_its_helpers_and_a_check_that_a_wrong_rule_fails(record):
     assert_rule_is_checked(record)
 
@@ -423,12 +427,13 @@ def test_reads_of_netcdf_give_what_xarray_gives(has_codec_packages, tmp_path, mo
         data.to_netcdf(
             path, engine=engine, group=group, encoding={"v": encoding}, unlimited_dims=pick(rng, [[], ["t"]])
         )
+        index = {"t": pick(rng, [slice(None), slice(1, None), slice(None, None, 2)])}
+        with xr.open_dataset(path, engine=engine, group=group, chunks={}) as chunked:
+            # As on a worker, which has not opened it yet.
+            chunked.close()
+            ours = compute(chunked.v.chunk(t=pick(rng, [4, -1])).isel(index))[0]
+        # Later releases of xarray share one handle among the datasets of a file, so this one comes second.
         with xr.open_dataset(path, engine=engine, group=group) as plain:
-            index = {"t": pick(rng, [slice(None), slice(1, None), slice(None, None, 2)])}
-            with xr.open_dataset(path, engine=engine, group=group, chunks={}) as chunked:
-                # As on a worker, which has not opened it yet.
-                chunked.close()
-                ours = compute(chunked.v.chunk(t=pick(rng, [4, -1])).isel(index))[0]
             np.testing.assert_array_equal(ours, plain.v.isel(index), strict=True)
 
     check_cases(case, "read", factor=0.1)
