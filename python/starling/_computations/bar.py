@@ -36,6 +36,8 @@ class Bar:
     """It shows a computation of the call itself, or else those to which the awaited tasks belong."""
 
     _has_drawn = False
+    _earlier: frozenset[LiveComputation] = frozenset()
+    """Those for whose results the shown computations have waited, such as a `persist`."""
 
     def __init__(self, computation: LiveComputation | None, tasks: Iterable[Task] = ()) -> None:
         self._own = computation
@@ -74,7 +76,7 @@ class Bar:
         with _fallbacks.optional("the progress bar"):
             if self._screen is not None and self._find_computations():
                 self._has_drawn = True
-                self._screen.draw(describe_progress(self._computations))
+                self._screen.draw(describe_progress(self._computations, list(self._earlier)))
                 self._draws_at = time.monotonic() + _REDRAW_SECONDS
 
     def _find_computations(self) -> bool:
@@ -84,6 +86,8 @@ class Bar:
                 # A task that two computations have returned is counted by the first.
                 found.update(task.computations[:1])
             self._computations = list(found)
+        for computation in self._computations:
+            self._earlier |= computation.earlier.difference(self._computations)
         return bool(self._computations)
 
     def close(self, find_files: FileFinder | None = None) -> None:
@@ -104,7 +108,8 @@ class Bar:
             log.monitor.refresh(_FINAL_COUNTS_SECONDS)
         advice = None if find_files is None else _advise(computations[0], find_files)
         if self._has_drawn or advice is not None:
-            screen.finish(Summary.of(computations) if self._has_drawn else None, advice and printable(advice))
+            earlier = [computation for computation in self._earlier if computation.ended_at is not None]
+            screen.finish(Summary.of(computations, earlier) if self._has_drawn else None, advice and printable(advice))
 
 
 def _advise(computation: LiveComputation, find_files: FileFinder) -> str | None:

@@ -17,6 +17,11 @@ from starling._protocol.urls import without_credentials
 _STAGE_LABEL: Final = re.compile(r"(?:.* :: )?\d+ (.+)")
 """The statement and the number of a query's stage precede its steps. The statement is source text, and is dropped."""
 _RUST_FUNCTION: Final = re.compile(r"starling\w*(?:::\w+)*::(\w+)")
+_GENERATED_COLUMNS: Final = re.compile(r" (?:on|by) col\d+(?:(?:, | = )col\d+)*(?![^,])")
+"""The names that a data frame's columns have in its query, and that its user has never seen."""
+_PLAIN_STAGE: Final = "compute"
+"""The label of a stage that only selects rows and columns. It would read as the name of the user's call."""
+_FINALIZE_SUFFIX: Final = "-hlgfinalizecompute"
 
 
 @dataclasses.dataclass
@@ -99,6 +104,10 @@ class Counts:
 
 
 def _display_name(label: str) -> str:
-    if match := _STAGE_LABEL.fullmatch(label) or _RUST_FUNCTION.fullmatch(label):
-        return without_credentials(match[1])
-    return without_credentials(label.removesuffix(NATIVE_SUFFIX))
+    if stage := _STAGE_LABEL.fullmatch(label):
+        name = "select" if stage[1] == _PLAIN_STAGE else _GENERATED_COLUMNS.sub("", stage[1])
+    elif function := _RUST_FUNCTION.fullmatch(label):
+        name = function[1]
+    else:
+        name = label.removesuffix(NATIVE_SUFFIX).replace(_FINALIZE_SUFFIX, "")
+    return without_credentials(name)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import traceback
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, TypeVar, cast
 
@@ -18,6 +19,7 @@ from starling._computations.records import Kind
 from starling._computations.repeated_reads import FileFinder
 from starling._core import computation_context as context
 from starling._core import task_context
+from starling._core.channel import Channel
 from starling._core.client_base import ClientBase
 from starling._core.session import Session
 from starling._core.task import Task
@@ -55,6 +57,7 @@ def run_computation(
         return result
     except BaseException as error:
         computation.note_raise(error)
+        _drop_frames_of_wait(error)
         raise
     finally:
         # Ctrl-C may land after any call, so the most important steps come first. A stale bar or computation is ignored.
@@ -92,6 +95,12 @@ def set_results(session: Session, tasks: Sequence[Task]) -> None:
         computation.results = tasks
 
 
+def note_inputs(tasks: Iterable[Task]) -> None:
+    """Names existing tasks that the current computation needs, so that its bar also counts the work on those."""
+    if (computation := context.computation.get()) is not None:
+        computation.note_inputs(tasks)
+
+
 def set_file_finder(find_files: FileFinder) -> None:
     """Tells the current computation how to find the files that it parses. The first call wins."""
     computation = context.computation.get()
@@ -121,9 +130,21 @@ def wait_with_bar(tasks: Iterable[Task], wait: Callable[[], _T]) -> _T:
     try:
         context.bar.set(bar)
         return wait()
+    except KeyboardInterrupt as interrupt:
+        _drop_frames_of_wait(interrupt)
+        raise
     finally:
         context.bar.set(None)
         bar.close()
+
+
+def _drop_frames_of_wait(error: BaseException) -> None:
+    """Ctrl-C in a wait for the cluster has a dozen frames that tell the user nothing. Elsewhere they say what was slow,
+    and stay."""
+    if not isinstance(error, KeyboardInterrupt) or (entry := error.__traceback__) is None:
+        return
+    if any(frame.f_code is Channel.wait_for.__code__ for frame, _ in traceback.walk_tb(entry)):
+        entry.tb_next = None
 
 
 def _has_bar() -> bool:

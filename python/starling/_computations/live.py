@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
 COUNTED_SECONDS_MIN: Final = 1.0
 """The tasks of a shorter computation are never asked for."""
+_EARLIER_MAX: Final = 100
+"""A loop that persists each step from the one before would otherwise take quadratic time."""
 _THE_CALL: Final = 0
 """Stands for the call itself among the serial numbers of the unsettled tasks, which begin at 1."""
 
@@ -54,6 +56,8 @@ class LiveComputation:
     outcome: Outcome = "running"
     find_files: FileFinder | None = None
     """During the call: looks for the files that it parses."""
+    earlier: frozenset[LiveComputation] = frozenset()
+    """Until it ends: the computations whose pending results it has taken as inputs, and theirs."""
     _is_cancelled = False
     _is_released = False
     _failure: _FailureFields | None = None
@@ -81,6 +85,13 @@ class LiveComputation:
             elif task.serial not in unsettled:
                 unsettled.add(task.serial)
                 task.computations += only_this
+
+    def note_inputs(self, tasks: Iterable[Task]) -> None:
+        producers = {first for task in tasks for first in task.computations[:1]}
+        producers = producers.union(*(producer.earlier for producer in producers)) - {self}
+        running = {producer for producer in producers if producer.ended_at is None}
+        if running and self.ended_at is None and len(self.earlier) + len(running) <= _EARLIER_MAX:
+            self.earlier |= running
 
     def note_settled(self, serial: int, status: str, failure: Failure | None) -> None:
         """A task that is settled while it is pending has been collected."""
@@ -118,6 +129,8 @@ class LiveComputation:
             self.outcome, self.ended_at = outcome, time.monotonic()
         # An empty set keeps the memory of its former members.
         self._unsettled.clear()
+        if self.earlier:
+            self.earlier = frozenset()
         if self.seconds < COUNTED_SECONDS_MIN:
             self.log.close(self)
 

@@ -28,16 +28,18 @@ class Progress(NamedTuple):
     text: str
 
 
-def describe_progress(computations: Sequence[LiveComputation]) -> Progress:
-    counts = _counts_of(computations)
+def describe_progress(computations: Sequence[LiveComputation], earlier: Sequence[LiveComputation] = ()) -> Progress:
+    """The `earlier` ones produce their inputs. They add their tasks, but not the time before."""
+    counts = _counts_of([*computations, *earlier])
     parts = [format_seconds(max(computation.seconds for computation in computations), decimals=0)]
     if counts is None or not counts.total.tasks:
         return Progress(None, f"Running for {parts[0]}")
     done = counts.total.finished + counts.total.failed
     parts.insert(0, f"{'' if counts.is_exact else 'at least '}{done:,} of {counts.total.tasks:,} tasks")
-    estimates = [each.estimate_seconds_left() for each in computations if each.ended_at is None]
+    estimates = [each.estimate_seconds_left() for each in (*computations, *earlier) if each.ended_at is None]
     if estimates and None not in estimates:
-        parts[-1] += f", about {format_seconds(max(1.0, *filter(None, estimates)), decimals=0)} left"
+        seconds_left = max([1.0, *filter(None, estimates)])
+        parts[-1] += f", about {format_seconds(seconds_left, decimals=0)} left"
     if counts.total.failed:
         parts.append(f"{counts.total.failed:,} failed")
     if function := counts.running_function():
@@ -55,13 +57,14 @@ class Summary:
     counts: Counts | None
 
     @classmethod
-    def of(cls, computations: Sequence[LiveComputation]) -> Summary:
-        """For computations that have ended, and have run at the same time."""
+    def of(cls, computations: Sequence[LiveComputation], earlier: Sequence[LiveComputation] = ()) -> Summary:
+        """For computations that have ended, and have run at the same time. See :func:`describe_progress`."""
         outcomes = {computation.outcome for computation in computations}
         outcome = next(outcome for outcome in _VERBS if outcome in outcomes)
-        if (counts := _counts_of(computations)) is not None:
-            counts.is_exact &= all(computation.has_final_counts for computation in computations)
-        return cls(len(computations), outcome, max(computation.seconds for computation in computations), counts)
+        counted = [*computations, *earlier]
+        if (counts := _counts_of(counted)) is not None:
+            counts.is_exact &= all(computation.has_final_counts for computation in counted)
+        return cls(len(counted), outcome, max(computation.seconds for computation in computations), counts)
 
     def followed_by(self, later: Summary) -> Summary:
         counts = self.counts and later.counts and Counts.of_all([self.counts, later.counts])

@@ -12,6 +12,7 @@ import sys
 import termios
 import threading
 import time
+import traceback
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -127,6 +128,24 @@ def test_a_wait_for_futures_has_a_bar(client: Client, block: Callable[..., objec
         block(client.map(hold, [1], gate=tmp_path / "gate"))
     assert max(map(len, screen.frames)) < 18
     assert screen.lines[0].startswith("Done in")
+
+
+def test_a_compute_behind_a_persist_counts_its_tasks_too(client: Client, tmp_path: Path) -> None:
+    with terminal() as screen, open_when_shown(screen, "3 of 7 tasks", tmp_path / "gate"):
+        persisted = client.persist(held_reduction(tmp_path / "gate"))
+        assert dask.delayed(max)(*persisted).compute(scheduler=client) == 3
+    (line,) = screen.lines
+    assert re.match(r"Done in [^|]+ \| 2 computations \| 7 tasks \| .*hold", line)
+
+
+@pytest.mark.parametrize("is_blocking", [True, False])
+def test_ctrl_c_shows_no_frames_of_the_wait(client: Client, tmp_path: Path, is_blocking: bool) -> None:
+    held = dask.delayed(hold)(1, tmp_path / "gate")
+    with terminal() as screen, interrupted_when(lambda: screen.frames) as raised:
+        held.compute(scheduler=client) if is_blocking else client.compute(held).result()
+    (tmp_path / "gate").touch()
+    *_, last = traceback.extract_tb(raised.tb)
+    assert last.name == ("run_computation" if is_blocking else "wait_with_bar")
 
 
 def test_a_timeout_erases_the_bar(client: Client, tmp_path: Path) -> None:

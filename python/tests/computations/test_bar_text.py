@@ -49,6 +49,21 @@ def test_a_function_is_named_without_statement_or_suffix() -> None:
     }
 
 
+@pytest.mark.parametrize(
+    ("label", "name"),
+    [
+        ("WITH step5 AS :: 1 group by col6, col7, sort", "group, sort"),
+        ("WITH step5 AS :: 3 group by col15, join on col7 = col28, col8", "group, join"),
+        ("SELECT :: 1 group by color, col1x", "group by color, col1x"),
+        ("WITH step5 AS :: 1 compute", "select"),
+        ("compute", "compute"),
+        ("finalize-hlgfinalizecompute", "finalize"),
+    ],
+)
+def test_a_name_has_nothing_internal(label: str, name: str) -> None:
+    assert list(counts_of((label, 1, 1, 1)).functions) == [name]
+
+
 def test_the_line_has_the_three_costliest_functions() -> None:
     counts = counts_of(("a", 1, 1, 0.02), ("b", 1000, 1000, 75), ("c", 1, 1, 3), ("d", 1, 1, 0.001))
     assert (
