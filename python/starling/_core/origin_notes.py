@@ -8,6 +8,7 @@ import types
 from typing import Any, Final
 
 from starling._protocol import exception_pickles, tracebacks
+from starling._protocol.urls import without_credentials
 
 _STANDARD_LIBRARY: Final = os.path.dirname(os.__file__) + os.sep
 _PACKAGE_FOLDERS: Final = ("/site-packages/", "/dist-packages/")
@@ -17,10 +18,15 @@ def add_note(error: BaseException, key: Any, place: str | None = None) -> None:
     """`place` describes the data, and replaces the key in an earlier note."""
     code = users_code(error)
     start = f"Raised in {code.co_name}, " if code else "Raised "
-    default = f"{start}by the task {key!r}"
+    default = start + describe_task(key)
     others = [note for note in exception_pickles.notes_of(error) if note != default]
     # The class may be frozen.
     object.__setattr__(error, "__notes__", [*others, start + place if place else default])
+
+
+def describe_task(key: Any) -> str:
+    """The user may have named an array or a call after its URL."""
+    return f"by the task {without_credentials(repr(key))}"
 
 
 def users_code(error: BaseException) -> types.CodeType | None:

@@ -12,7 +12,7 @@ from dask.blockwise import Blockwise
 from dask.highlevelgraph import HighLevelGraph
 
 from starling._dask_compat.flat_tasks import flatten_with_keys
-from starling._dask_compat.graphs import Alias, Graph, GraphNode
+from starling._dask_compat.graphs import Alias, Graph, GraphNode, Task
 from starling._dask_compat.known_functions import Access
 from starling._dask_compat.lazy_tasks import ChainTask, LazyTask
 from starling._dask_compat.task_access import AccessFinder
@@ -136,7 +136,9 @@ def _fused_blocks(layers: Mapping[Any, Any], key: Any, step: Any, inputs: Any) -
         if not isinstance(layer, Blockwise):
             yield key, step
             continue
-        yield key, layer.task
+        # With `block_id` or `block_info`, the user's function is an argument of the layer.
+        functions = [argument for argument, axes in layer.indices if axes is None and _is_function(argument)]
+        yield key, Task(key, layer.task.func, *layer.task.args, *functions, **layer.task.kwargs)
         positions = dict(zip(layer.output_indices, key[1:], strict=True))
         for name, axes in layer.indices:
             if axes is not None and isinstance(layers.get(name), Blockwise):
@@ -144,6 +146,10 @@ def _fused_blocks(layers: Mapping[Any, Any], key: Any, step: Any, inputs: Any) -
                 position = [0 if count == 1 else positions.get(axis) for axis, count in counts]
                 if None not in position:
                     stack.append(((name, *position), None))
+
+
+def _is_function(value: object) -> bool:
+    return type(value) in (types.FunctionType, functools.partial)
 
 
 def _calls(task: Any, code: types.CodeType) -> bool:

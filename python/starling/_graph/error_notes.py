@@ -32,7 +32,7 @@ def record_failure(session: Session, error: BaseException, expression: Any, lowe
         path = task_origins.find_file(lowered.graph, key)
     if data or path:
         source = f", from {_without_secrets(path).translate(CONTROL_ESCAPES)}" if path else ""
-        origin_notes.add_note(error, failure.key, (data or f"by the task {failure.key!r}") + source)
+        origin_notes.add_note(error, failure.key, (data or origin_notes.describe_task(failure.key)) + source)
 
 
 def _describe_data(error: BaseException, expression: Any, lowered: Lowered, key: Any) -> str | None:

@@ -69,6 +69,23 @@ def test_the_note_has_the_block_of_the_function(client: Client, build: Any) -> N
     assert debugged_variables(client)["first"] == 700
 
 
+def test_the_note_has_the_block_of_a_function_that_takes_its_id() -> None:
+    def check(block: Any, block_id: Any = None) -> Any:
+        if block_id == (2, 0):
+            raise ValueError("bad reading")
+        return block
+
+    noise = da.random.default_rng(0).random((400, 50), chunks=(100, 50))
+    assert note_of(noise.map_blocks(check, dtype=float).sum()) == "Raised in check, on block (2, 0) = [200:300, :]"
+
+
+def test_the_key_in_a_note_loses_its_secrets(client: Client) -> None:
+    key = ("https://ann:secret@host/a.csv?token=1", 0)
+    with pytest.raises(ValueError, match="bad reading") as raised:
+        client.get({key: (calibrate, np.array([750]))}, key)
+    assert raised.value.__notes__ == ["Raised in calibrate, by the task ('https://host/a.csv', 0)"]
+
+
 def test_the_note_follows_uneven_chunks_through_a_transpose() -> None:
     array = da.from_array(np.arange(1000).reshape(100, 10), chunks=((10, 60, 30), 10))
     assert note_of(array.map_blocks(calibrate, dtype=int).T + 1) == "Raised in calibrate, on block (2, 0) = [70:100, :]"
