@@ -16,7 +16,7 @@ from dask.delayed import delayed
 from dask.optimization import cull
 
 from starling import _passes
-from starling._computations.entry_points import set_results, starts_computation
+from starling._computations.entry_points import note_inputs, set_results, starts_computation
 from starling._core import source_changes
 from starling._core.garbage_collection import paused_gc
 from starling._core.keys import has_token
@@ -29,6 +29,7 @@ from starling._dask_hooks.memory_stores import refuse_postponed_writes
 from starling._diagnostics import versions
 from starling._frames import hooks as frame_hooks
 from starling._graph import error_notes, failed_graph, large_results, repetition
+from starling._graph.deferred_tasks import can_defer
 from starling._graph.graph import Item, TaskGraph
 from starling._graph.graph import layer_of as _name_of
 from starling._graph.options import with_annotations
@@ -189,12 +190,35 @@ def _submit_together(
         chosen = [values[position] for position in positions]
         has_retries = _lowers_for_retries(client, options)
         lowered, collections = _passes.lower_collections(chosen, optimize_graph, finalize, settings, has_retries)
-    futures = _submit_lowered(
-        client, lowered, options, keeps_futures=True, staging=Staging.DEFERRED, notice=notice, settings=settings
-    )
+    futures = _submit_for_futures(client, lowered, options, notice, settings, may_join=finalize)
     set_results(client._session, [future._task for future in futures.values()])
     copies = ({key: Future(futures[key]._task, client, futures[key].key) for key in keys} for keys in lowered.keys)
     return list(zip(positions, collections, copies, strict=True))
+
+
+def _submit_for_futures(
+    client: Client,
+    lowered: graphs.Lowered,
+    options: Mapping[str, Any],
+    notice: PlanningNotice,
+    settings: PassSettings,
+    may_join: bool,
+) -> dict[Any, Future]:
+    """If it `may_join` partitions, the last task of a large result follows once their size is known."""
+    is_guarded = may_join and not options.get("actors") and can_defer(client)
+    large = _find_large_results(client, lowered, notice) if is_guarded else {}
+    if large:
+        existing = client._session.find_all(large)
+        large = {key: result for key, result in large.items() if key not in existing or existing[key].is_named}
+    first_stage = lowered._replace(keys=large_results.partition_keys(lowered.keys, large)) if large else lowered
+    futures = _submit_lowered(client, first_stage, options, True, Staging.DEFERRED, notice, settings)
+    if not large:
+        return futures
+    target = _target_of(client)
+    submit_join = _join_submitter(target, lowered.annotations, options, settings)
+    for key, result in large.items():
+        futures[key] = large_results.join_later(futures, key, result, target, submit_join)
+    return {key: futures[key] for key in flatten([lowered.keys])}
 
 
 def _find_large_results(
@@ -215,17 +239,25 @@ def _get_large_results(
 ) -> Any:
     """Computes the partitions of these results with the other keys, and then joins them where they fit."""
     target = _target_of(client)
-
-    def submit_join(key: Any, node: graphs.Task, inputs: dict[Any, Task]) -> Future:
-        graph = TaskGraph({key: node}, [key], lowered.annotations, with_annotations(options), earlier=inputs)
-        return submit_graph(graph, target, _RUNNERS, _passes.GRAPH_PASSES, settings)[key]
-
+    submit_join = _join_submitter(target, lowered.annotations, options, settings)
     first_stage = lowered._replace(keys=large_results.partition_keys(lowered.keys, results))
     futures = _submit_lowered(client, first_stage, options, False, Staging.BLOCKING, notice, settings)
     values = large_results.join_large_results(futures, results, target, submit_join)
     others = {key: futures[key] for key in flatten([lowered.keys]) if key not in values}
     values |= client.gather(others, asynchronous=False)
     return graphs.map_keys(lowered.keys, values.__getitem__)
+
+
+def _join_submitter(
+    target: Target, annotations: Mapping[str, Any], options: Mapping[str, Any], settings: PassSettings
+) -> large_results.SubmitJoin:
+    options = with_annotations(options)
+
+    def submit_join(key: Any, node: graphs.Task, inputs: dict[Any, Task]) -> Future:
+        graph = TaskGraph({key: node}, [key], annotations, options, earlier=inputs)
+        return submit_graph(graph, target, _RUNNERS, _passes.GRAPH_PASSES, settings)[key]
+
+    return submit_join
 
 
 def _target_of(client: Client) -> Target:
@@ -265,6 +297,8 @@ def _submit_lowered(
     def submit(stage: TaskGraph) -> dict[Any, Future]:
         with notice.watch(len(stage.nodes)):
             futures = submit_graph(stage, target, _RUNNERS, _passes.GRAPH_PASSES, settings)
+        if stage.existing:
+            note_inputs(stage.existing.values())
         # The next stage or a query takes these tasks over, so they are out of reach if the computation fails.
         if (stage is not tasks or staging is Staging.NONE) and client._session.scopes.is_blocking():
             client._session.finishing.mark([it._task for it in futures.values() if it._task.owner is not None])

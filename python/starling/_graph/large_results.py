@@ -1,8 +1,10 @@
-"""Keeps the last task of a blocking `compute`, which joins all partitions of a result, from killing its process.
+"""Keeps the last task of a `compute`, which joins all partitions of a result, from killing its process.
 
 If a result may be too large for a worker, its partitions are computed first. Their measured size then decides whether
 a worker joins them, the client does, or nobody can. An array's shape only suggests that size, since the blocks of
 `map_blocks` may have other shapes than were declared.
+
+A future's result has to stay on a worker. So for `client.compute` another thread waits, and only refuses.
 """
 
 from __future__ import annotations
@@ -13,12 +15,14 @@ import functools
 import math
 import time
 from collections.abc import Callable, Collection, Hashable, Mapping
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from dask.core import flatten
 from dask.utils import format_bytes
 
 from starling import _os
+from starling._core.deferral import Deferral
+from starling._core.keys import has_token
 from starling._core.latch import Latch
 from starling._core.session import Session
 from starling._core.task import Task as ClusterTask
@@ -26,7 +30,9 @@ from starling._dask_compat.array_layers import ArrayLayer
 from starling._dask_compat.graphs import TASK_CLASSES, Alias, Lowered, Task
 from starling._dask_compat.known_functions import Access
 from starling._dask_compat.task_access import AccessFinder
+from starling._graph.deferred_tasks import can_defer, defer
 from starling._graph.graph import Key, layer_of
+from starling._graph.submitting import register_keys
 from starling._graph.target import UNGUARDED_BYTES, Target
 from starling.future import Future
 
@@ -44,6 +50,13 @@ _ASSUMED_PARTITION_BYTES: Final = 100 * 1000 * 1000
 _CLIENT_SHARE: Final = 0.5
 """If a worker might do it too, the client uses at most this part of its memory, of which the program needs some."""
 _MEASURE_INTERVAL_SECONDS: Final = 0.25
+_ADVICE: Final = (
+    "Reduce the data or select a part before compute(), write it with to_zarr() or to_parquet(), "
+    "or keep it on the cluster with persist(). Smaller chunks do not help."
+)
+
+SubmitJoin: TypeAlias = Callable[[Key, Task, dict[Key, ClusterTask]], Future]
+"""Submits a node under a key, with these tasks as its inputs."""
 
 
 @dataclasses.dataclass(eq=False)
@@ -138,18 +151,20 @@ def _position_of(key: Key) -> list[int]:
 
 
 def join_large_results(
-    futures: dict[Key, Future],
-    results: Mapping[Key, LargeResult],
-    target: Target,
-    submit_join: Callable[[Key, Task, dict[Key, ClusterTask]], Future],
+    futures: dict[Key, Future], results: Mapping[Key, LargeResult], target: Target, submit_join: SubmitJoin
 ) -> dict[Key, Any]:
     """Returns the values of the results that the client has joined, and adds the futures of the others to `futures`.
 
-    `submit_join` submits a node under a key, with these tasks as its inputs. Raises `MemoryError` as soon as a result
-    is known to fit nowhere.
+    Raises `MemoryError` as soon as a result is known to fit nowhere.
     """
     client: Any = target.client
-    _wait_and_measure(futures, results.values(), target)
+
+    def check(result: LargeResult) -> None:
+        if _COPIES_MIN * result.bytes_min > (own_bytes := _os.memory_limit()):
+            _refuse_if_too_large(result, target.task_memory_limits(), own_bytes)
+
+    if (failed := _wait_and_measure(futures, results.values(), target, check)) is not None:
+        client.gather(failed, asynchronous=False)
     limits = target.task_memory_limits()
     client_bytes = _os.memory_limit()
     values = {}
@@ -164,6 +179,29 @@ def join_large_results(
     return values
 
 
+def join_later(
+    futures: Mapping[Key, Future], key: Key, result: LargeResult, target: Target, submit_join: SubmitJoin
+) -> Future:
+    """Returns the result's future at once. It fails with `MemoryError` if the partitions fit no worker."""
+    client: Any = target.client
+    partitions = {name: futures[name] for name in result.node.dependencies}
+    inputs = {name: future._task for name, future in partitions.items()}
+
+    def check(result: LargeResult) -> None:
+        _refuse_future_if_too_large(result, target.task_memory_limits())
+
+    def submit(deferral: Deferral) -> list[ClusterTask]:
+        # A partition that has failed passes its error on to the join.
+        with deferral.interruptible():
+            _wait_and_measure(partitions, [result], target, check)
+        return [] if deferral.is_abandoned else [submit_join(key, result.node, inputs)._task]
+
+    (task,) = defer(client, [key], submit) if can_defer(client) else [submit_join(key, result.node, inputs)._task]
+    is_ambiguous = not has_token(key) or any(partition.is_named for partition in inputs.values())
+    renamed = register_keys(target.session, {key: task}, {key} if is_ambiguous else set())
+    return Future(task, client, renamed.get(key, key))
+
+
 def _is_for_client(nbytes: int, limits: Collection[int], client_bytes: int) -> bool:
     if not limits or _WORKER_COPIES_MAX * nbytes <= min(limits):
         return False
@@ -176,14 +214,27 @@ def _refuse_if_too_large(result: LargeResult, limits: Collection[int], client_by
         raise MemoryError(
             f"the result of compute() has {result.describe_size()}, and joining its partitions takes twice that. "
             f"A worker has at most {format_bytes(max(limits))}, and this process {format_bytes(max(0, client_bytes))}. "
-            "Reduce the data or select a part before compute(), write it with to_zarr() or to_parquet(), "
-            "or keep it on the cluster with persist(). Smaller chunks do not help."
+            f"{_ADVICE}"
         )
 
 
-def _wait_and_measure(futures: Mapping[Key, Future], results: Collection[LargeResult], target: Target) -> None:
-    """Waits for all futures, and raises the first failure. It refuses early, so that a result fills no disk."""
-    client: Any = target.client
+def _refuse_future_if_too_large(result: LargeResult, limits: Collection[int]) -> None:
+    if limits and _COPIES_MIN * result.bytes_min > max(limits):
+        raise MemoryError(
+            f"the result of client.compute() has {result.describe_size()}, and joining its partitions takes twice "
+            f"that. A worker has at most {format_bytes(max(limits))}. The collection's own compute() would join them "
+            f"in your process, if they fit there. {_ADVICE}"
+        )
+
+
+def _wait_and_measure(
+    futures: Mapping[Key, Future],
+    results: Collection[LargeResult],
+    target: Target,
+    check: Callable[[LargeResult], None],
+) -> Future | None:
+    """Waits for all futures, or returns the first that fails. It calls `check` as the results grow, so that one which
+    is refused fills no disk."""
     done = _DoneKeys()
     for key, future in futures.items():
         future._task.when_done(functools.partial(done.add, key))
@@ -193,12 +244,15 @@ def _wait_and_measure(futures: Mapping[Key, Future], results: Collection[LargeRe
     while pending_count:
         for key in done.take(target.session):
             if futures[key]._task.failure is not None:
-                client.gather(futures[key], asynchronous=False)
+                return futures[key]
             unmeasured.append(key)
             pending_count -= 1
         if not pending_count or time.monotonic() - measured_at >= _MEASURE_INTERVAL_SECONDS:
             _measure({key: futures[key]._task for key in unmeasured}, results, target)
+            for result in results:
+                check(result)
             unmeasured, measured_at = [], time.monotonic()
+    return None
 
 
 class _DoneKeys:
@@ -224,10 +278,7 @@ class _DoneKeys:
 def _measure(tasks: Mapping[Key, ClusterTask], results: Collection[LargeResult], target: Target) -> None:
     """Adds the sizes of these finished tasks to their results. One that has been lost meanwhile is left out."""
     sizes = dict(target.session.rpc("nbytes", tasks=[task.number for task in tasks.values()]))
-    client_bytes = _os.memory_limit()
     for result in results:
         for key in tasks.keys() & result.node.dependencies:
             if tasks[key].number in sizes:
                 result.measured.append(sizes[tasks[key].number])
-        if _COPIES_MIN * result.bytes_min > client_bytes:
-            _refuse_if_too_large(result, target.task_memory_limits(), client_bytes)

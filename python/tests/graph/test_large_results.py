@@ -123,3 +123,42 @@ def test_the_error_of_a_partition_is_raised(small):
 
     with pytest.raises(ZeroDivisionError, match="the third block"):
         grid(240).map_blocks(fail_in_third, dtype="f8").compute(scheduler=small)
+
+
+@pytest.mark.parametrize(("build", "size"), [(grid, r"228\.88 MiB,"), (frame, r"(about )?228\.\d+ MiB")])
+def test_a_future_that_fits_no_worker_is_refused_with_its_size(small, build, size):
+    process = small.submit(os.getpid, pure=False).result()
+    refused, total = small.compute([build(240), grid(30)[:, 0].sum()])
+    with pytest.raises(MemoryError, match=rf"client\.compute\(\) has {size}.*at most 381\.47 MiB.*own compute"):
+        refused.result()
+    assert (total.result(), small.submit(os.getpid, pure=False).result()) == (3, process)
+
+
+def test_a_future_that_has_turned_out_small_is_an_ordinary_one(small, tmp_path):
+    def held(number):
+        until((tmp_path / "gate").exists)
+        return pd.DataFrame({"value": [number]})
+
+    rows = dd.from_map(held, range(10), meta={"value": "i8"})
+    future = small.compute(rows)
+    assert not future._task.is_sent
+    length, again = small.submit(len, future), small.compute(rows)
+    (tmp_path / "gate").touch()
+    assert (list(future.result().value), length.result()) == (list(range(10)), 10)
+    assert again._task is future._task
+
+
+def test_a_future_still_gets_what_fits_a_worker(small):
+    assert small.compute(grid(110)).result().shape == (11, 1_250_000)
+
+
+def test_a_future_has_the_error_of_its_partition(small):
+    with pytest.raises(ZeroDivisionError):
+        small.compute(db.range(20, npartitions=10).map(lambda number: 1 / number)).result()
+
+
+def test_dropping_a_future_releases_its_partitions(small):
+    future = small.compute(db.range(1000, npartitions=1000).map(time.sleep))
+    until(lambda: any(small.processing().values()))
+    del future
+    until(lambda: not any(small.has_what().values()) and not any(small.processing().values()))
