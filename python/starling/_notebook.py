@@ -8,11 +8,13 @@ import os
 import sys
 import threading
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from starling._computations.explicit_progress import TaskProgress, track_progress
 from starling.client import Client, get_client
 from starling.future import futures_of
+
+if TYPE_CHECKING:
+    from starling._computations.explicit_progress import TaskProgress
 
 
 def progress(*futures: Any, notebook: bool | None = None, **unused: Any) -> None:
@@ -33,6 +35,8 @@ def progress(*futures: Any, notebook: bool | None = None, **unused: Any) -> None
     --------
     >>> progress(client.map(abs, range(100)), notebook=False)
     """
+    from starling._computations.explicit_progress import TaskProgress, track_progress
+
     tasks = [future._task for given in futures for future in futures_of(given)]
     if notebook is None:
         notebook = "ipykernel" in sys.modules

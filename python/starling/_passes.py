@@ -14,7 +14,6 @@ from starling._dask_compat import graphs
 from starling._dask_compat.lowered import Graph, Lowered
 from starling._declines import note_decline
 from starling._frames import hooks as frame_hooks
-from starling._graph.bag_partitions import mark_partitions
 from starling._graph.culling import cull_tasks
 from starling._graph.function_names import find_function_names
 from starling._graph.fusion import fuse_tasks
@@ -27,7 +26,6 @@ from starling._graph.splitting import split_outputs
 from starling._graph.target import Target
 from starling._graph.templates import find_wide_layers
 from starling._shuffle.exchanges import find_exchanges
-from starling._shuffle.halos import join_halos
 from starling._shuffle.inlining import inline_reads
 from starling._shuffle.p2p import check_disk_shuffles
 
@@ -72,6 +70,20 @@ def localize_rechunks(graph: TaskGraph, target: Target) -> None:
     from starling._shuffle.arrays.local_rechunk import read_sources_whole
 
     read_sources_whole(graph, target)
+
+
+def join_halos(graph: TaskGraph, target: Target) -> None:
+    if graph.block_bytes:
+        from starling._shuffle import halos
+
+        halos.join_halos(graph, target)
+
+
+def mark_partitions(graph: TaskGraph, target: Target) -> None:
+    if "dask.bag" in sys.modules:
+        from starling._graph import bag_partitions
+
+        bag_partitions.mark_partitions(graph, target)
 
 
 LOWERING_PASSES: Final[tuple[LoweringPass, ...]] = (narrow_reads, hash_directly)

@@ -24,17 +24,14 @@ _MOVED: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
     "_executor": ("executor", ()),
     "_functions": ("_protocol.function_pickles", ()),
     "_gathering": ("_client.gathering", ()),
-    "_lifeline": ("_worker.lifeline", ()),
     "_memfd": ("_protocol.memfd", ()),
     "_memory": ("_protocol.oom", ()),
     "_notebook": ("_notebook", ("performance_report", "progress")),
     "_pickles": ("_protocol.serialization", ("_code",)),
-    "_profile": ("_worker.profiler", ()),
     "_query": ("query", ()),
     "_session": ("_core.session", ()),
-    "_slot": ("_worker.slot", ("Worker", "get_worker")),
+    "_slot": ("_worker.worker_info", ("Worker", "get_worker")),
     "_tasks": ("_worker.task_api", ("fire_and_forget", "rejoin", "secede", "worker_client")),
-    "_tray": ("_worker.prefetch", ()),
     "_versions": ("_diagnostics.versions", ("here",)),
     "_wire": ("_protocol.wire", ("ProtocolError",)),
     "_client.addresses": (
@@ -94,11 +91,14 @@ _MOVED: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
 row."""
 _MOVED_ON_USE: Final = {
     "_dask_hooks.exchanges.layers": ("_shuffle.layers", ("_ExchangeLayer", "_annotate")),
+    "_lifeline": ("_worker.lifeline", ("hold",)),
+    "_profile": ("_worker.profiler", ("sample",)),
     "_servers.nanny": ("_clusters.servers.nanny", ("Nanny",)),
     "_spec.cluster": ("_clusters.spec.cluster", ("SpecCluster", "close_clusters")),
     "_spec.local": ("_clusters.spec.local", ("SubprocessCluster",)),
     "_spec.process": ("_clusters.spec.process", ("ProcessInterface",)),
     "_spec.specs": ("_clusters.spec.specs", ("init_spec", "run_spec")),
+    "_tray": ("_worker.prefetch", ()),
 }
 """The same for modules that the package does not import. They are imported when a pickle needs them, and rename those
 of their members that are sent."""

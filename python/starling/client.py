@@ -5,12 +5,14 @@ from __future__ import annotations
 import concurrent.futures
 import contextlib
 import functools
+import importlib
 import os
+import sys
 import uuid
 import warnings
 from collections.abc import Callable, Mapping, Sequence
 from types import TracebackType
-from typing import Any, ClassVar, Final, cast
+from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 
 from starling._client import settings as client_settings
 from starling._client.everywhere import _with_worker as _with_worker
@@ -29,9 +31,6 @@ from starling._client.scheduler_proxy import SchedulerProxy
 from starling._client.user_code import CodeOptions
 from starling._clusters.deploy import connecting
 from starling._clusters.deploy.companion import Companion, startup_hooks
-from starling._clusters.takeover.connection import Takeover
-from starling._clusters.takeover.dask_cluster import ClientSetting, DaskCluster, take_over
-from starling._clusters.takeover.discovery import find_target, wait_for_file
 from starling._clusters.takeover.target import Target
 from starling._computations.entry_points import publish_last
 from starling._core import addresses, event_loop, open_clients, task_context, thread_context
@@ -63,6 +62,9 @@ from starling.local_cluster import _IGNORED_OPTIONS
 from starling.local_cluster import LOCAL_DIRECTORY as LOCAL_DIRECTORY
 from starling.local_cluster import LocalCluster as LocalCluster
 from starling.query import Files, Frame, Query, Table
+
+if TYPE_CHECKING:
+    from starling._clusters.takeover.connection import Takeover
 
 _SHUTDOWN_SECONDS: Final = 30.0
 """How long `shutdown` waits for a `Scheduler` object of this program to close."""
@@ -137,6 +139,8 @@ class Client(
     """The option or Dask's setting of this name, which has no effect. True for the client of a worker process."""
     _address: str | None = None
     """The address with which this client connected."""
+    _takeover: Takeover | None = None
+    """Set if it runs inside a cluster of Dask's."""
     _teardowns: Sequence[Callable[[], object]] = ()
     """The calls with which its preloads end."""
     _async_class: ClassVar[type[Client]]
@@ -203,6 +207,8 @@ class Client(
             warnings.warn(f"processes={processes} has no effect, since the cluster is already running", stacklevel=2)
         may_be_dask = bool(running) and not (target or names_secret or task_context.current_slot())
         if may_be_dask and not isinstance(address, Cluster):
+            from starling._clusters.takeover.discovery import find_target, wait_for_file
+
             if scheduler_file is not None:
                 wait_for_file(scheduler_file, client_settings.connect_seconds(timeout, settings))
             target = find_target(address, scheduler_file, security, has_tried_starling=False)
@@ -211,8 +217,8 @@ class Client(
         if isinstance(address, Cluster):
             self.cluster = address
             self._session = address._companion.session
-        elif target and (taken := take_over(target, name, seconds(timeout), names_secret)):
-            self._enter_takeover(taken)
+        elif target and self._take_over(target, name, timeout, names_secret):
+            assert self._takeover is not None
         elif address is None and scheduler_file is None:
             if resume is not None and options.get("processes", True):
                 options["env"] = {**(options.get("env") or {}), task_context.OBSERVE_VARIABLE: "1"}
@@ -233,14 +239,15 @@ class Client(
                 self._owned = client_settings.connect(join, timeout, settings)
                 self._session, self._address = self._owned.session, address
             except ClusterLost:
+                from starling._clusters.takeover.discovery import find_target
+
                 # Dask's scheduler may have started meanwhile, or have TLS.
                 target = (
                     find_target(address, scheduler_file, security, has_tried_starling=True) if may_be_dask else None
                 )
-                if not (target and (taken := take_over(target, name, seconds(timeout), names_secret))):
+                if not (target and self._take_over(target, name, timeout, names_secret)):
                     raise
-                self._enter_takeover(taken)
-        if isinstance(self._owned, Takeover):
+        if self._takeover is not None:
             # These configure the Dask cluster and the way to it, so they must not warn that they have no effect.
             of_dask = ("distributed.comm.", "distributed.scheduler.")
             settings = {key: value for key, value in settings.items() if not key.startswith(of_dask)}
@@ -257,11 +264,17 @@ class Client(
             self.__exit__(None, None, None)
             raise
 
-    def _enter_takeover(self, cluster: DaskCluster) -> None:
+    def _take_over(self, target: Target, name: str | None, timeout: float | str | None, names_secret: bool) -> bool:
+        """Connects inside Dask's cluster. False if the target is none."""
+        from starling._clusters.takeover.dask_cluster import ClientSetting, take_over
+
+        if not (cluster := take_over(target, name, seconds(timeout), names_secret)):
+            return False
         self.cluster = cast(Cluster, cluster)
-        self._owned = cluster._takeover
-        self._session = self._owned.session
+        self._owned = self._takeover = cluster._takeover
+        self._session = self._takeover.session
         self._setting = ClientSetting(self)
+        return True
 
     @classmethod
     def _of_session(cls, session: Session) -> Client:
@@ -495,8 +508,8 @@ class Client(
             self.cluster.close()
 
     def _expect_end_of_cluster(self) -> None:
-        if isinstance(self._owned, Takeover):
-            self._owned.ends_with_cluster = True
+        if self._takeover is not None:
+            self._takeover.ends_with_cluster = True
 
     def _request_shutdown(self) -> None:
         problems = {
@@ -553,12 +566,18 @@ class Client(
             return displays.overview_html("Client", self.scheduler_info(), self.dashboard_link, {})
 
 
+def _load_function_records() -> None:
+    """The first graph of arrays needs them, and the program only waits while the companion starts."""
+    if "dask.array" in sys.modules:
+        importlib.import_module("starling._dask_compat.known_functions")
+
+
 open_clients.client_class = Client
 open_clients.listeners.extend((dask_config.update_overrides, frame_hooks.update))
 open_clients.installers.extend(
     (dask_config.install_patches, resume_hooks.install, frame_hooks.install, shuffle_hooks.install)
 )
-startup_hooks.append(frame_hooks.prepare_engine)
+startup_hooks.extend((_load_function_records, frame_hooks.prepare_engine))
 
 
 @functools.cache

@@ -6,6 +6,7 @@ of `_passes.py`, and is submitted.
 
 from __future__ import annotations
 
+import contextlib
 import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
@@ -28,7 +29,7 @@ from starling._dask_compat.array_layers import find_arrays, find_arrays_of
 from starling._dask_hooks.memory_stores import refuse_postponed_writes
 from starling._diagnostics import versions
 from starling._frames import hooks as frame_hooks
-from starling._graph import error_notes, failed_graph, large_results, repetition
+from starling._graph import large_results, repetition
 from starling._graph.deferred_tasks import can_defer
 from starling._graph.graph import Item, TaskGraph
 from starling._graph.graph import layer_of as _name_of
@@ -103,7 +104,11 @@ def _get(client: Client, dsk: Any, keys: Any, sync: bool, options: Mapping[str, 
     except (ClusterLost, FutureCancelledError):
         raise
     except Exception as error:
-        error_notes.record_failure(client._session, error, dsk, lowered)
+        # The import fails if the program has run out of file descriptors, which must not replace its error.
+        with contextlib.suppress(ImportError, OSError):
+            from starling._graph import error_notes
+
+            error_notes.record_failure(client._session, error, dsk, lowered)
         if futures:
             versions.wait_for_first_comparison(client._session)
         raise
@@ -282,7 +287,7 @@ def _submit_lowered(
     options, wanted = with_annotations(options), dict.fromkeys(flatten([lowered.keys]))
     refuse_postponed_writes(lowered.graph)
     if keeps_futures and not client._session.has_futures_of_writes:
-        client._session.has_futures_of_writes = failed_graph.has_known_write(lowered.graph)
+        client._session.has_futures_of_writes = repetition.has_known_write(lowered.graph)
     client._check_task_timeout(options.get("task_timeout") or lowered.annotations.get("task_timeout") or None)
     # After fusion, the keys no longer show whether the user named a layer.
     has_named_layer = not all(map(has_token, lowered.layer_names))

@@ -13,7 +13,7 @@ import tempfile
 import uuid
 import warnings
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from starling import _os
 from starling._clusters.deploy import connecting, program
@@ -26,9 +26,11 @@ from starling._core import open_clients
 from starling._core.event_loop import awaitable, blocking
 from starling._dask_hooks import dask_config
 from starling._settings import config, keywords
-from starling._worker.threads import ThreadHost
 from starling.cluster import Cluster, Job
 from starling.plugins._preload import Preload, Scripts
+
+if TYPE_CHECKING:
+    from starling._worker.threads import ThreadHost
 
 _IGNORED_OPTIONS: Final = {
     "dashboard",
@@ -242,6 +244,9 @@ class LocalCluster(Cluster):
         if self.processes:
             companion = Companion(arguments, timeout, self._environment)
         else:
+            # Only such a client runs tasks, and needs the modules of a worker.
+            from starling._worker.threads import ThreadHost
+
             self._threads = ThreadHost(self._folder, self._preload)
             companion = self._companion = self._threads.start_companion(arguments, timeout, self._environment)
             self._threads.start(companion.session, self)

@@ -30,7 +30,6 @@ from starling._sql.file_tables import Table as Table
 from starling._sql.file_tables import locations_of
 from starling._sql.frame_tables import frame_to_table, is_frame, partitions_to_dask, scatter_table
 from starling._sql.parameters import Parameters, encode_parameters
-from starling._sql.statements import only_reads
 from starling._sql.storage_options import describe_storage, encode_storage_options
 from starling.errors import FutureCancelledError, StarlingError
 
@@ -184,6 +183,8 @@ class Query:
                 raise
 
     def _stop(self) -> None:
+        from starling._sql.statements import only_reads
+
         with self._lock:
             rows = self._rows
             if not isinstance(rows, Task) or not (rows.status == PENDING or has_stored_rows(rows)):

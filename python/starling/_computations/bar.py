@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final
 from starling import _fallbacks
 from starling._computations.live import COUNTED_SECONDS_MIN, LiveComputation
 from starling._computations.repeated_reads import FileFinder, noticeable_read_seconds
-from starling._computations.text import Summary, describe_progress, printable
 from starling._core.latch import Latch
 from starling._core.task import Task
 from starling._settings.config import own_setting
@@ -75,6 +74,8 @@ class Bar:
         self._draws_at = math.inf
         with _fallbacks.optional("the progress bar"):
             if self._screen is not None and self._find_computations():
+                from starling._computations.text import describe_progress
+
                 self._has_drawn = True
                 self._screen.draw(describe_progress(self._computations, list(self._earlier)))
                 self._draws_at = time.monotonic() + _REDRAW_SECONDS
@@ -100,6 +101,8 @@ class Bar:
                     self._finish(self._screen, find_files)
 
     def _finish(self, screen: Screen, find_files: FileFinder | None) -> None:
+        from starling._computations.text import Summary, printable
+
         computations = self._computations
         if any(computation.ended_at is None for computation in computations):
             return screen.finish(None, None)

@@ -13,7 +13,6 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from starling._core import error_files
 from starling._core.latch import Latch
 from starling._protocol import call_format, plain_pickles, wire
 from starling._protocol.error_format import Location
@@ -112,6 +111,8 @@ class LargeErrors:
             return batch
 
     def _fetch(self, batch: list[_Download]) -> None:
+        from starling._core import error_files
+
         names = [download.location.name for download in batch]
         call = call_format.pickle_call(call_format.pickle_function(error_files.read), (names,), {})
         task = self._session.run_on("large errors", call, {"workers": [batch[0].location.worker]})

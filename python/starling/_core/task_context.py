@@ -26,6 +26,8 @@ paused_threads: Final[set[int]] = set()
 """The threads whose tasks wait for an object store, or for their turn to compute."""
 requesting_thread: Final[contextvars.ContextVar[int | None]] = contextvars.ContextVar("requesting_thread", default=None)
 """Within a request of a known reader or writer, on whichever thread: the thread of its task."""
+on_behalf_of: Final[contextvars.ContextVar[int]] = contextvars.ContextVar("on_behalf_of")
+"""In a thread that waits on behalf of a task: the thread of that task."""
 process_slot: Slot | None = None
 """Set in a process that a node has started to run tasks."""
 is_forked = False

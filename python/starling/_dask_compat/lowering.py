@@ -14,8 +14,10 @@ from dask.highlevelgraph import HighLevelGraph
 
 from starling import _fallbacks
 from starling._dask_compat.joins import UNKNOWN_FUNCTION, Join, may_join
+from starling._dask_compat.known_functions import Access
 from starling._dask_compat.lazy_lowering import lower_lazily
 from starling._dask_compat.lowered import Lowered, largest_block_bytes, map_keys
+from starling._dask_compat.task_access import AccessFinder
 
 
 def lower_expression(expression: Any, keys: Any, has_retries: bool, is_lazy: bool) -> Lowered:
@@ -108,10 +110,6 @@ def _may_fuse_steps(expression: Any, has_retries: bool) -> bool:
     """Blockwise fusion joins all operations of a partition or none, so the two least known decide."""
     if may_join(UNKNOWN_FUNCTION, UNKNOWN_FUNCTION, Join.CHAIN, has_retries):
         return True
-    # A client loads this module when it starts, and does not need the records yet.
-    from starling._dask_compat.known_functions import Access
-    from starling._dask_compat.task_access import AccessFinder
-
     finder = AccessFinder()
     return sum(finder.of_value(step.operands) >= Access.UNKNOWN for step in expression.walk()) <= 1
 

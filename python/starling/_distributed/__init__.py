@@ -17,11 +17,9 @@ from typing import Any, Final, NoReturn
 from starling._dask_compat import patching
 from starling._distributed.module_names import SubmoduleFinder, claim_modules
 from starling._distributed.names import NAMES
-from starling._distributed.platforms import PlatformFinder, shim
 from starling._distributed.refused import REFUSED, advice_for
 from starling._distributed.stubs import stops_a_library, stub
 from starling._protocol.call_format import StandIn
-from starling._settings import jobqueue
 
 _PACKAGES: Final = {name.partition(".")[0] for name in NAMES}
 
@@ -44,6 +42,8 @@ def as_distributed() -> None:
     >>> dask.distributed.Client is Client
     True
     """
+    from starling._distributed.platforms import PlatformFinder, shim
+
     present = shim.get("distributed") or sys.modules.get("distributed")
     if present is not None and not getattr(present, "__starling__", False):
         raise ImportError(
@@ -53,6 +53,8 @@ def as_distributed() -> None:
     # From now on, no task switches this off.
     StandIn.is_used, StandIn.switch = True, None
     if present is None:
+        from starling._settings import jobqueue
+
         _install()
         jobqueue.install_defaults()
         sys.meta_path.insert(0, PlatformFinder)

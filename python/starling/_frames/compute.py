@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import importlib
 import itertools
 import warnings
 from collections import Counter
@@ -31,13 +32,10 @@ from starling._frames.expressions import Expr, in_one_partition, is_expr, operat
 from starling._frames.plan.costs import CostModel
 from starling._frames.plan.nodes import Plan, PlanRequest
 from starling._frames.plan.outcomes import Done, TasksReason, UseTasks
-from starling._frames.run.compare import difference, difference_of_partitions, tolerance_for
-from starling._frames.run.deferred import defer_plan, placeholders_of
 from starling._frames.run.execution import run_once
 from starling._frames.run.finishing import Remainder
 from starling._frames.run.handover import is_in_client, local_result
 from starling._frames.run.loop import logger, make_plan, run_loop
-from starling._frames.run.separate_writes import plan_separate_writes
 from starling._frames.settings import engine_status
 from starling._frames.tasks.file_inspection import FileInspector
 from starling._frames.write.writing import ReadError
@@ -56,7 +54,8 @@ _NEUTRAL_OPTIONS: Final = {"sync", "asynchronous", "optimize_graph", "traverse",
 
 
 def prepare() -> None:
-    """Runs the self-checks that almost every program needs. They do not depend on a client."""
+    """Does the imports and the self-checks that almost every program needs. They do not depend on a client."""
+    importlib.import_module("starling._protocol.fused_steps")
     if not engine_status():
         for name in ("Projection", "ReadParquetFSSpec", "FromMapProjectable"):
             self_checks.find_change(name)
@@ -80,6 +79,8 @@ def compute(
         if isinstance(remainder, Remainder):
             results += remainder.compute(client, options)
             if settings.mode is Mode.COMPARE and not written_frames:
+                from starling._frames.run.compare import difference
+
                 _compare(difference, results, compute_with_tasks(roots), roots)
         else:
             results += compute_with_tasks(plan.original_roots)
@@ -130,10 +131,13 @@ def _is_unavailable(client: Client, roots: list[Expr]) -> bool:
 def _split_writes(request: PlanRequest, options: Mapping[str, Any]) -> list[Plan]:
     """The plans of several calls of `to_parquet` that the engine can run one by one, or else one empty plan."""
     are_writes = len(request.roots) > 1 and all(operation_of(root) == "ToParquet" for root in request.roots)
-    # The ordinary path reports errors.
-    with contextlib.suppress(Exception):
-        if are_writes and not _find_obstacle(options) and (plans := plan_separate_writes(request)):
-            return plans
+    if are_writes:
+        from starling._frames.run.separate_writes import plan_separate_writes
+
+        # The ordinary path reports errors.
+        with contextlib.suppress(Exception):
+            if not _find_obstacle(options) and (plans := plan_separate_writes(request)):
+                return plans
     return [Plan.empty(request)]
 
 
@@ -142,10 +146,14 @@ def _compare_partitions(client: Client, native: list[Expr], roots: list[Expr]) -
         graph = ExprSequence(*exprs).optimize()
         return client.get(graph, graph.__dask_keys__())  # type: ignore[no-any-return]
 
+    from starling._frames.run.compare import difference_of_partitions
+
     _compare(difference_of_partitions, partitions(native), partitions(roots), roots)
 
 
 def _compare(check: Callable[..., str | None], native: list[Any], expected: list[Any], roots: list[Expr]) -> None:
+    from starling._frames.run.compare import tolerance_for
+
     for problem in filter(None, map(check, native, expected, itertools.repeat(tolerance_for(roots)))):
         raise NativeError(f"the engine and Python's tasks disagree: {problem}")
 
@@ -258,6 +266,8 @@ def _defer(client: Client, plan: Plan, settings: Settings) -> list[Expr]:
         # Dask's own task raises a `ReadError`'s exception again, and can be retried.
         with contextlib.suppress(type(error.error)) if isinstance(error, ReadError) else contextlib.nullcontext():
             _report(client, outcome._replace(plan=plan), settings)
+
+    from starling._frames.run.deferred import defer_plan, placeholders_of
 
     remainder = defer_plan(client, plan, on_failure, is_optional=settings.mode is Mode.ON)
     if not plan.is_repeatable():

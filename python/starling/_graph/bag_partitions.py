@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import sys
-
 from starling._dask_compat.fused_tasks import last_step
 from starling._dask_compat.graphs import GraphNode, Task
 from starling._declines import OBSERVED_BY_JOURNAL, OLDER_NODE, note_decline
@@ -15,8 +13,6 @@ from starling._protocol.fresh_lists import mark_intermediate
 
 def mark_partitions(graph: TaskGraph, target: Target) -> None:
     """Wraps the last step of each task that may give such a partition."""
-    if "dask.bag" not in sys.modules:
-        return
     if graph.saver.observes_tasks:
         note_decline(OBSERVED_BY_JOURNAL)
         return

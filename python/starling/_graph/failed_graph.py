@@ -6,7 +6,7 @@ import contextlib
 from typing import TYPE_CHECKING, Any, Final
 
 from starling._dask_compat import task_origins
-from starling._dask_compat.graphs import Graph, GraphNode, Task, TaskRef
+from starling._dask_compat.graphs import Graph, TaskRef
 from starling._dask_compat.known_functions import Access
 from starling._dask_compat.task_access import AccessFinder
 from starling._protocol import serialization, wire
@@ -67,15 +67,3 @@ class FailedGraph:
         node = nodes.pop(self.key)
         names = list(node.dependencies)
         return node, dict(zip(names, client.get(nodes, names, sync=True) if names else (), strict=True))
-
-
-def has_known_write(graph: Graph) -> bool:
-    """One task stands for all that have its name and its function. True if that cannot be told."""
-    examples = {}
-    for key, node in graph.items():
-        name = key[0] if type(key) is tuple and key else str(key).partition("-")[0]
-        examples[name, id(node.func) if type(node) is Task else type(node)] = node
-    finder = AccessFinder()
-    with contextlib.suppress(Exception):
-        return any(finder.of_task(node) is Access.WRITES for node in examples.values() if isinstance(node, GraphNode))
-    return True

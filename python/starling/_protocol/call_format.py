@@ -19,7 +19,7 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, Protocol, TypeAlias
 
-from starling._protocol import bundle_format, fingerprints, function_pickles, serialization, unpicklable, wire
+from starling._protocol import bundle_format, fingerprints, function_pickles, serialization, wire
 from starling._protocol.wire import Buffer, Received, Value
 from starling.errors import VersionMismatch
 
@@ -256,6 +256,8 @@ def pickle_arguments(args: Any, kwargs: Any, first: Iterable[Input] = (), functi
     try:
         return serialization.dumps_with_futures((args, kwargs), inputs.reduce), list(inputs)
     except TypeError as error:
+        from starling._protocol import unpicklable
+
         call = args if function is None else unpicklable.Call(function, args, kwargs or {})
         dumps = functools.partial(serialization.dumps_with_futures, reduce_future=inputs.reduce)
         if error.__cause__ and (message := unpicklable.explain(call, error.__cause__, dumps, name_of)):

@@ -26,8 +26,6 @@ _DEPTH_MAX: Final = 32
 
 def join_halos(graph: TaskGraph, target: Target) -> None:
     """Replaces `graph.nodes`."""
-    if not graph.block_bytes:
-        return
     if not target.is_local or graph.saver.observes_tasks:
         note_decline(OBSERVED_BY_JOURNAL if target.is_local else "the cluster is not a local one")
         return

@@ -25,7 +25,6 @@ from starling._graph.culling import cull_tasks
 from starling._graph.deferred_tasks import can_defer, defer
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.lookup import look_up_futures
-from starling._graph.snapshot import is_deterministic, may_have_user_functions, snapshot
 from starling._graph.splitting import selection_of, split_outputs
 from starling._graph.submitting import register_keys
 from starling._graph.target import Target
@@ -128,6 +127,8 @@ class StagedGraph:
     def defer(self, planner: Planner) -> dict[Key, Future] | None:
         """Returns the graph's futures, and runs the planner on another thread. Returns None without submitting
         anything if the planner needs no results, if the tasks cannot be pickled later, or if a source may change."""
+        from starling._graph.snapshot import is_deterministic, may_have_user_functions, snapshot
+
         graph, client = self._graph, self._target.client
         planner.drop_regions(may_have_user_functions)
         if not (waiting := planner.waiting_keys()) or not can_defer(client):  # type: ignore[arg-type]

@@ -6,7 +6,6 @@ The node starts it, and kills it when a task is cancelled or times out.
 from __future__ import annotations
 
 import contextlib
-import contextvars
 import ctypes
 import functools
 import json
@@ -77,10 +76,6 @@ _SLOT_FRAME_KINDS: Final = (wire.HELLO, wire.CANCEL, wire.INPUT, wire.INPUTS, wi
 _OPEN_INPUTS_MAX: Final = 32
 """The number of a task's inputs that may keep a descriptor open until they are loaded."""
 _QUERY_SECONDS: Final = 5.0
-
-
-on_behalf_of: Final[contextvars.ContextVar[int]] = contextvars.ContextVar("on_behalf_of")
-"""In a thread that waits on behalf of a task: the thread of that task."""
 
 
 class Slot:
@@ -464,7 +459,8 @@ class Slot:
         for thread in task_context.paused_threads.copy():
             running.pop(thread, None)
         # Any other thread is attributed to the most recent task.
-        task = running.get(on_behalf_of.get(main_thread.task_thread())) or max(running.values(), default=None)
+        thread = task_context.on_behalf_of.get(main_thread.task_thread())
+        task = running.get(thread) or max(running.values(), default=None)
         if task is None:
             return None
         if self.turns is not None:

@@ -13,7 +13,6 @@ from starling._core import open_clients, task_context
 from starling._core.session import Session
 from starling._core.task import Task
 from starling._protocol import main_thread, wire
-from starling._worker import slot
 from starling.future import futures_of
 
 if TYPE_CHECKING:
@@ -114,7 +113,7 @@ def worker_client(timeout: float | None = None, separate_thread: bool = True) ->
     block_exited, task_thread = threading.Event(), main_thread.task_thread()
 
     def free_slot() -> None:
-        slot.on_behalf_of.set(task_thread)
+        task_context.on_behalf_of.set(task_thread)
         if not block_exited.wait(_SECEDE_AFTER_SECONDS):
             with client._session.waiting(wire.NOT_FOR_TASKS | wire.KEEPS_PROCESS | wire.SECEDES):
                 block_exited.wait()

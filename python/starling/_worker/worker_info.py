@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from starling._clusters.deploy.program import LOCAL_DIRECTORY
 from starling._core import addresses, event_loop, open_clients, thread_context
+from starling._core.task_context import get_worker as get_worker
 from starling._distributed.refused import no_attribute
 from starling._protocol import main_thread, task_keys
 from starling._server import Server

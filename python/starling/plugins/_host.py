@@ -16,7 +16,7 @@ import types
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from starling._code import importer, outdated_forks
+from starling._code import importer
 from starling._core import event_loop, thread_context
 from starling._protocol import main_thread, serialization
 from starling._protocol.task_keys import TaskKeys
@@ -111,6 +111,8 @@ def check(id: str) -> bool:
 
 
 def _set_up(registration: _Registration) -> bool:
+    from starling._code import outdated_forks
+
     state = state_of()
     state.current, registration.numbered_steps = registration, 0
     try:

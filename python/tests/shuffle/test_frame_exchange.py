@@ -21,6 +21,7 @@ from waiting import until
 from starling import Client, Event, fire_and_forget, futures_of, wait
 from starling._core.session import Session
 from starling._frames.settings import find_outdated_package
+from starling._graph import snapshot
 from starling._shuffle import stages
 from starling._shuffle.frames import planning
 from starling._shuffle.frames.tasks import Shuffle, _agrees_with_dask
@@ -68,7 +69,7 @@ def bundled(monkeypatch):
 @pytest.fixture
 def deferred(bundled, monkeypatch):
     """Stages futures although the tests' sources are functions."""
-    monkeypatch.setattr(stages, "is_deterministic", lambda nodes: True)
+    monkeypatch.setattr(snapshot, "is_deterministic", lambda nodes: True)
 
 
 def table(rows=lambda number: ROWS, heavy=0.0, log=None):

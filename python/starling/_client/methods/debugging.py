@@ -8,13 +8,11 @@ import warnings
 from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Any, cast
 
-from starling._client import debug, recreation
 from starling._core import addresses
 from starling._core.client_base import ClientBase
 from starling._core.durations import seconds
 from starling._core.event_loop import awaitable
 from starling._core.task import ERROR, PENDING, Task
-from starling._diagnostics import profiles
 from starling.future import Future, futures_of, wait_for
 
 if TYPE_CHECKING:
@@ -72,6 +70,8 @@ class DebuggingMethods(ClientBase):
         >>> sorted(client.profile("pause"))
         ['children', 'count', 'description', 'identifier']
         """
+        from starling._diagnostics import profiles
+
         if server or scheduler:
             warnings.warn("nodes run no Python of their own, so this profile is empty: use `perf`", stacklevel=3)
         selected = [] if server or scheduler else addresses.select(self._session.rpc("workers"), workers)
@@ -103,6 +103,8 @@ class DebuggingMethods(ClientBase):
         >>> client.call_stack(wait(client.submit(abs, -1)).done)
         {}
         """
+        from starling._diagnostics import profiles
+
         session, tasks = self._session, [future._task for future in futures_of(futures)]
         wanted: set[Any] | None = {*(keys or ()), *(task.key for task in tasks)}
         if wanted:
@@ -192,6 +194,8 @@ class DebuggingMethods(ClientBase):
         >>> client.recreate_task_locally(client.submit(pow, client.submit(abs, -2), 3))
         8
         """
+        from starling._client import recreation
+
         future = future if isinstance(future, Future) else Future(future, self)
         future._task.wait()
         return recreation.run_locally(future._task, of_cause=False)
@@ -211,6 +215,8 @@ class DebuggingMethods(ClientBase):
         Traceback (most recent call last):
         ZeroDivisionError: ...
         """
+        from starling._client import recreation
+
         return recreation.run_locally(_failed_task(future), of_cause=True)
 
     @awaitable
@@ -243,6 +249,8 @@ class DebuggingMethods(ClientBase):
         Traceback (most recent call last):
         ZeroDivisionError: ...
         """
+        from starling._client import debug
+
         if future is None:
             return debug.debug_last_failure(cast("Client", self), force)
         return debug.debug_task(_failed_task(future), force)

@@ -17,7 +17,6 @@ from starling._core.event_loop import awaitable
 from starling._diagnostics import events, node_logs
 from starling._diagnostics.task_stream import TaskStreamReader, refuse_plot
 from starling._protocol import event_format
-from starling.plugins._log_forwarding import ForwardLogging, handle_record
 
 
 class LogMethods(PluginMethods):
@@ -123,6 +122,8 @@ class LogMethods(PluginMethods):
         >>> _ = client.forward_logging("etl", level="WARNING")
         >>> client.submit(lambda: logging.getLogger("etl").warning("Monday has gaps")).result()
         """
+        from starling.plugins._log_forwarding import ForwardLogging, handle_record
+
         plugin = ForwardLogging(logger_name, level)
         self._subscriptions.add(plugin.name, handle_record, is_output=True)
         return self.register_plugin(plugin)
@@ -142,6 +143,8 @@ class LogMethods(PluginMethods):
         >>> client.unforward_logging("etl")
         {'tcp://...': {'status': 'OK'}, ...}
         """
+        from starling.plugins._log_forwarding import ForwardLogging
+
         name = ForwardLogging(logger_name).name
         try:
             return self.unregister_worker_plugin(name)
