@@ -57,6 +57,8 @@ def _find_fusible(graph: TaskGraph, target: Target) -> tuple[set[Any], dict[Any,
         note_decline(OLDER_NODE)
         return set(), {}
     blocks = {key for key, node in graph.nodes.items() if type(key) is tuple and key and isinstance(node, TASK_CLASSES)}
+    if not (graph.annotations or graph.actors):
+        return blocks, {}
     placed = graph.actors.union(*(graph.annotations.get(name) or () for name in PLACEMENT_OPTIONS))
     blocks.difference_update(map(graph.resolve, placed))
     own_options: dict[Any, Any] = {}

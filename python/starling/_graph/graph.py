@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import copy
 import dataclasses
+import itertools
+import operator
 from collections.abc import Collection, Hashable, Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
@@ -40,6 +42,12 @@ class Exchange(NamedTuple):
     def is_input_set(self) -> bool:
         """True if the reads name one input set, and not each write."""
         return len(self.writes) * len(self.parts) > len(self.writes) + len(self.parts)
+
+
+class RestorePoint(NamedTuple):
+    nodes: Mapping[Key, GraphNode]
+    results: dict[str, object]
+    """The fields of the passes that were not empty, by their names."""
 
 
 class OutputSaver:
@@ -138,18 +146,25 @@ class TaskGraph:
         return bool(self.options.get("retries") or self.annotations.get("retries"))
 
     def save(self) -> TaskGraph:
-        """A copy that the passes leave unchanged, for :meth:`restore`."""
+        """A copy that the passes leave unchanged, to compare with."""
         saved = copy.copy(self)
         for name in _PASS_RESULTS:
             value = getattr(self, name)
             setattr(saved, name, value if type(value) is bool else value.copy())
         return saved
 
-    def restore(self, saved: TaskGraph) -> None:
-        """Undoes all passes since :meth:`save`. The graph stays the same object, since a journal refers to it."""
-        self.nodes = saved.nodes
+    def mark(self) -> RestorePoint:
+        """Every computation pays for this, so it copies only the few fields that are set before the passes."""
+        values = _get_pass_results(self)
+        given = itertools.compress(zip(_PASS_RESULTS, values, strict=True), values)
+        return RestorePoint(self.nodes, {name: copy.copy(value) for name, value in given})
+
+    def restore(self, point: RestorePoint) -> None:
+        """Undoes all passes since :meth:`mark`. The graph stays the same object, since a journal refers to it."""
+        self.nodes = point.nodes
+        defaults = TaskGraph({}, ())
         for name in _PASS_RESULTS:
-            setattr(self, name, copy.copy(getattr(saved, name)))
+            setattr(self, name, copy.copy(point.results.get(name, getattr(defaults, name))))
 
     def changed_results(self, saved: TaskGraph) -> list[str]:
         """The names of the fields that passes have filled in or changed since :meth:`save`."""
@@ -173,6 +188,7 @@ class TaskGraph:
 _FIELDS: Final = [field.name for field in dataclasses.fields(TaskGraph)]
 _PASS_RESULTS: Final = _FIELDS[_FIELDS.index("existing") :]
 """The fields that passes fill in. They may change these collections, but not the items."""
+_get_pass_results: Final = operator.attrgetter(*_PASS_RESULTS)
 
 
 def layer_of(key: Key) -> Any:

@@ -15,7 +15,8 @@ from starling._protocol.task_keys import NATIVE_SUFFIX, TEMPLATE_LABEL, FlaggedO
 
 def with_annotations(options: Mapping[str, Any]) -> Mapping[str, Any]:
     """Adds the constant values of an enclosing `dask.annotate` to the options of a call, which take precedence."""
-    enclosing = get_annotations()
+    if not (enclosing := get_annotations()):
+        return options
     names = (name for name in TASK_OPTIONS if name in enclosing and not options.get(name))
     return {**options, **{name: enclosing[name] for name in names if not callable(enclosing[name])}}
 
@@ -24,10 +25,11 @@ class OptionEncoder:
     """Encodes the options of a graph's tasks. The encoding for tasks without annotations is cached by label."""
 
     def __init__(self, graph: TaskGraph) -> None:
-        self._common = {name: graph.options[name] for name in TASK_OPTIONS if graph.options.get(name) is not None}
+        given = graph.options.items()
+        self._common = {name: value for name, value in given if name in TASK_OPTIONS and value is not None}
         self._common["keeps_slot"] = graph.keeps_slots
         self._by_key: dict[Key, dict[str, Any]] = {}
-        for name in TASK_OPTIONS:
+        for name in TASK_OPTIONS if graph.annotations else ():
             for key, value in (graph.annotations.get(name) or {}).items():
                 self._by_key.setdefault(key, {})[name] = value
         fused = (key for key, steps in graph.groups.items() if not graph.native.isdisjoint(steps))

@@ -131,7 +131,7 @@ def submit_graph(
 
 def run_passes(graph: TaskGraph, target: Target, passes: Sequence[Pass], settings: PassSettings) -> None:
     """An optional pass that fails may have done half of its work, so all start again without it."""
-    given = graph.save()
+    given = graph.mark()
     failures: dict[Pass, Failure] = {}
     while failed := _run_until_failure(graph, target, passes, settings, failed_passes=failures):
         failures[failed.graph_pass] = failed.failure
@@ -154,16 +154,16 @@ def _run_until_failure(
         from starling._graph.validation import Validator
 
         validator = Validator(graph)
+    may_skip, logs = bool(settings.skipped or failed_passes), settings.logs
     for graph_pass in passes:
-        is_switched_off = bool(settings.skipped) and graph_pass.name in settings.skipped
-        if is_switched_off:
-            _log_skipped(graph_pass.name)
-        if is_switched_off or (failed_passes and graph_pass in failed_passes):
+        if may_skip and (graph_pass.name in settings.skipped or graph_pass in failed_passes):
+            if graph_pass.name in settings.skipped:
+                _log_skipped(graph_pass.name)
             if graph_pass.if_skipped is not None:
                 graph_pass.if_skipped(graph)
             continue
         try:
-            if settings.logs:
+            if logs:
                 _run_logged(graph_pass, graph, target)
             else:
                 graph_pass.run(graph, target)

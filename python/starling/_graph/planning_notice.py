@@ -25,6 +25,7 @@ _ADVISED_BYTES_MAX: Final = 128 * 1024 * 1024
 """Dask's default size of a block."""
 _GAIN_MIN: Final = 4
 
+_UNWATCHED: Final = contextlib.nullcontext()
 _logger: Final = logging.getLogger("starling.planning")
 
 
@@ -36,9 +37,13 @@ class PlanningNotice:
         self._remaining_seconds = _DELAY_SECONDS
         self._is_shown = False
 
-    @contextlib.contextmanager
-    def watch(self, task_count: int | None = None) -> Iterator[None]:
+    def watch(self, task_count: int | None = None) -> contextlib.AbstractContextManager[None]:
         """Before a graph is lowered, only its arrays tell its size."""
+        is_small = task_count is not None and task_count < _TASKS_MIN
+        return _UNWATCHED if is_small else self._time(task_count)
+
+    @contextlib.contextmanager
+    def _time(self, task_count: int | None) -> Iterator[None]:
         size = sum(map(_count_blocks, self.arrays.values())) if task_count is None else task_count
         timer = None
         if size >= _TASKS_MIN and not self._is_shown:
