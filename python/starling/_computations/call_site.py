@@ -13,6 +13,8 @@ _LIBRARIES: Final = frozenset(("starling", "dask", "distributed", "xarray"))
 """These may also be installed from a source tree."""
 _PACKAGE_FOLDERS: Final = frozenset(("site-packages", "dist-packages"))
 _STANDARD_LIBRARY: Final = os.path.dirname(os.__file__) + os.sep
+_FOREIGN_PREFIXES: Final = (_STANDARD_LIBRARY, "<frozen ", "<timed ", "<magic-timeit>")
+"""IPython's `%time` and `%timeit` compile their code under the last two names. The cell that has them says more."""
 _MARIMO_CELL: Final = re.compile(r"__marimo__cell_(\w+?)_\.py")
 _FILES_MAX: Final = 1024
 
@@ -52,7 +54,7 @@ def _is_library(module: object) -> bool:
 
 @functools.lru_cache(_FILES_MAX)
 def _is_installed(file: str) -> bool:
-    return file.startswith((_STANDARD_LIBRARY, "<frozen ")) or not _PACKAGE_FOLDERS.isdisjoint(file.split(os.sep))
+    return file.startswith(_FOREIGN_PREFIXES) or not _PACKAGE_FOLDERS.isdisjoint(file.split(os.sep))
 
 
 def _site_of(frame: types.FrameType) -> CallSite:

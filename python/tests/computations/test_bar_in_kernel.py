@@ -62,3 +62,8 @@ def test_the_next_cell_has_a_display_of_its_own(kernel: Kernel) -> None:
 def test_the_setting_silences_a_cell(kernel: Kernel) -> None:
     cell = kernel.run("with dask.config.set({'starling.progress': False}):\n    dask.compute(days())")
     assert (cell.error, cell.contents("display_data"), cell.printed) == (None, [], "")
+
+
+def test_a_timed_computation_is_named_after_its_cell(kernel: Kernel) -> None:
+    kernel.value_of("number = 1\n%time dask.delayed(abs)(number).compute()")
+    assert re.fullmatch(r"'In\[\d+\]:2'", kernel.value_of("client.computations()[-1].name") or "")
