@@ -7,13 +7,16 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 _CALLS_MAX: Final = 1024
 _INPUTS_MAX: Final = 16
 """A region needs all its inputs in memory at once."""
 _GATHER_RISE: Final = 1024
 """A task that collects several blocks lies so far above them that their regions can still grow."""
+
+Chooser: TypeAlias = Callable[[int, list[int]], list[int]]
+"""Takes a region and the regions of its inputs, and returns those of them that it should join."""
 
 
 class Limits(NamedTuple):
@@ -28,7 +31,7 @@ class Contraction:
 
     def __init__(
         self,
-        sources: Sequence[Collection[int]],
+        sources: Sequence[Sequence[int]],
         calls: Iterable[int],
         reads: Iterable[int],
         outputs: Iterable[int],
@@ -50,16 +53,16 @@ class Contraction:
         # A task of each region that has stayed apart from this one.
         self._dependents: dict[int, list[int]] = defaultdict(list)
 
-    def contract(
-        self, order: Iterable[int], choose: Callable[[int], list[int]], gathers: Collection[int], limits: Limits
-    ) -> None:
+    def contract(self, order: Iterable[int], choose: Chooser, gathers: Collection[int], limits: Limits) -> None:
         """Joins each region with those of its inputs that `choose` gives, if that keeps it below all their other
         dependents. `order` has the regions with inputs, each after those."""
         levels = self.levels
-        self._dependents.clear()
+        dependents = self._dependents
+        dependents.clear()
+        apart: Collection[int]
         for region in order:
             sources = self.regions_of(self.inputs[region])
-            chosen = choose(region)
+            chosen = choose(region, sources)
             if chosen and not self._fits([*chosen, region], limits):
                 chosen = []
             if chosen:
@@ -68,17 +71,20 @@ class Contraction:
                 chosen = []
             if chosen:
                 # In this order, each task of the merged region comes after its inputs.
-                chosen.sort(key=levels.__getitem__)
-                self._merge([*chosen, region], level)
+                earlier = chosen if len(chosen) == 1 else sorted(chosen, key=levels.__getitem__)
+                self._merge([*earlier, region], level)
+                apart = set(sources).difference(chosen) if len(chosen) < len(sources) else ()
             else:
-                rise = _GATHER_RISE if region in gathers else 1
-                levels[region] = max(map(levels.__getitem__, sources)) + rise
-            if len(chosen) < len(sources):
-                for source in set(sources).difference(chosen):
-                    self._dependents[source].append(region)
+                highest = levels[sources[0]] if len(sources) == 1 else max(map(levels.__getitem__, sources))
+                levels[region] = highest + (_GATHER_RISE if region in gathers else 1)
+                apart = sources
+            for source in apart:
+                dependents[source].append(region)
 
-    def regions_of(self, tasks: Iterable[int]) -> list[int]:
-        """The distinct ones, in order. This runs several times for each task, and so leaves the loop to C."""
+    def regions_of(self, tasks: Sequence[int]) -> list[int]:
+        """The distinct ones, in order. This runs for each task, mostly with one input."""
+        if len(tasks) == 1:
+            return [self.owners[tasks[0]]]
         return list(dict.fromkeys(map(self.owners.__getitem__, tasks)))
 
     def tasks_of(self, regions: Iterable[int]) -> list[int]:
@@ -94,22 +100,21 @@ class Contraction:
 
     def _fits(self, parts: list[int], limits: Limits) -> bool:
         """A limit that one of the parts already exceeds only must not be exceeded further."""
-        reads = []
-        input_counts = []
-        calls = outputs = 0
+        reads = input_count = calls = outputs = 0
         for part in parts:
-            reads.append(self.read_elements[part])
-            input_counts.append(len(self.inputs[part]))
+            reads += self.read_elements[part]
+            input_count += len(self.inputs[part])
             calls += self._calls[part]
             outputs += self._outputs[part]
-        if sum(reads) > max(limits.read_elements, *reads):
+        if reads > limits.read_elements and reads > max(map(self.read_elements.__getitem__, parts)):
             return False
-        if calls > _CALLS_MAX or outputs > max(limits.outputs, len(parts)):
+        if calls > _CALLS_MAX or (outputs > limits.outputs and outputs > len(parts)):
             return False
         # The sum counts inner and common inputs too, but spares most regions the exact count.
-        if sum(input_counts) <= _INPUTS_MAX:
+        if input_count <= _INPUTS_MAX:
             return True
-        return len(self._inputs_of(parts, self.tasks_of(parts))) <= max(_INPUTS_MAX, *input_counts)
+        input_counts = [len(self.inputs[part]) for part in parts]
+        return len(self._inputs_of(parts)) <= max(_INPUTS_MAX, *input_counts)
 
     def _delays_read(self, chosen: list[int], dependent: int) -> bool:
         """True if a read of unknown cost would wait for another, or for an input that it does not need. Such a read may
@@ -122,21 +127,24 @@ class Contraction:
         # The dependent waits for all of these anyway.
         if reader == dependent:
             return False
-        return not set(self.inputs[reader]).issuperset(self._inputs_of(parts, self.tasks_of(parts)))
+        return not set(self.inputs[reader]).issuperset(self._inputs_of(parts))
 
-    def _inputs_of(self, parts: list[int], tasks: list[int]) -> tuple[int, ...]:
+    def _inputs_of(self, parts: list[int]) -> tuple[int, ...]:
         """The distinct inputs of the parts that are not among their tasks."""
-        inner = set(tasks)
+        inner = set(parts)
+        owners = self.owners
         inputs: dict[int, None] = {}
         for part in parts:
             for source in self.inputs[part]:
-                if source not in inner:
+                if owners[source] not in inner:
                     inputs[source] = None
         return tuple(inputs)
 
     def _drop_blocked(self, sources: list[int], chosen: list[int]) -> tuple[list[int], int]:
         """Those of the chosen sources that can rise to the level of the merged region, and that level."""
         levels = self.levels
+        if len(sources) == 1 and sources[0] not in self._dependents:
+            return chosen, levels[sources[0]]
         if len(chosen) == len(sources) and self._dependents.keys().isdisjoint(chosen):
             return chosen, max(map(levels.__getitem__, sources))
         # A source that stays apart raises the level, which may block further ones.
@@ -157,12 +165,12 @@ class Contraction:
 
     def _merge(self, parts: list[int], level: int) -> None:
         merged, *others = parts
-        tasks = self.tasks_of(parts)
-        self.inputs[merged] = self._inputs_of(parts, tasks)
+        self.inputs[merged] = self._inputs_of(parts)
         self.levels[merged] = level
-        self.members[merged] = tasks
+        tasks = self.members.setdefault(merged, [merged])
         for part in others:
             for task in self.members.pop(part, (part,)):
+                tasks.append(task)
                 self.owners[task] = merged
             if part in self._dependents:
                 self._dependents[merged] += self._dependents.pop(part)

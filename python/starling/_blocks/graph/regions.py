@@ -193,10 +193,14 @@ def _align(regions: Contraction, tasks: _Tasks, aligned: set[int], gathers: set[
         return set()
     layers = tasks.layers.tolist()
 
-    def aligned_sources(task: int) -> list[int]:
-        if aligned.isdisjoint(tasks.sources[task]):
+    def aligned_sources(task: int, source_regions: list[int]) -> list[int]:
+        sources = tasks.sources[task]
+        if aligned.isdisjoint(sources):
             return []
-        chosen = regions.regions_of([source for source in tasks.sources[task] if source in aligned])
+        if aligned.issuperset(sources):
+            chosen = source_regions
+        else:
+            chosen = regions.regions_of([source for source in sources if source in aligned])
         members = regions.tasks_of([*chosen, task])
         # With one task of each layer, a region cannot spread along an axis, as it would for `x[1:] - x[:-1]`.
         member_layers = {layers[member] for member in members}
@@ -215,7 +219,7 @@ def _combine_partials(regions: Contraction, tasks: _Tasks, gathers: set[int], li
     is_mergeable = tasks.is_mergeable.tolist()
     is_private = (tasks.is_mergeable & ~tasks.is_end & (tasks.count_uses() == 1)).tolist()
 
-    def partials_of(region: int) -> list[int]:
+    def partials_of(region: int, _source_regions: list[int]) -> list[int]:
         partials = tasks.sources[region]
         if tasks.forms[region] not in combining or not is_mergeable[region]:
             return []
