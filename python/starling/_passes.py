@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from starling._blocks.passes import join_unknown, rewrite_blocks
 from starling._dask_compat import graphs
-from starling._dask_compat.lowered import Graph, Lowered
+from starling._dask_compat.lowered import Graph, Laziness, Lowered
 from starling._declines import note_decline
 from starling._frames import hooks as frame_hooks
 from starling._graph.culling import cull_tasks
@@ -117,14 +117,14 @@ OPTIONAL_NAMES: Final = (
 )
 
 
-def read_settings() -> PassSettings:
+def read_settings(has_journal: bool = False) -> PassSettings:
     """A computation reads them once, since a later stage may run after `dask.config.set` has ended."""
-    return read_pass_settings(OPTIONAL_NAMES)
+    return read_pass_settings(OPTIONAL_NAMES, has_journal)
 
 
 def lower(dsk: Any, keys: Any, settings: PassSettings, has_retries: bool = False) -> Lowered:
     """`graphs.lower`, followed by the lowering passes."""
-    return run_lowering(lambda is_lazy: graphs.lower(dsk, keys, has_retries, is_lazy), LOWERING_PASSES, settings)
+    return run_lowering(lambda laziness: graphs.lower(dsk, keys, has_retries, laziness), LOWERING_PASSES, settings)
 
 
 def lower_collections(
@@ -132,9 +132,9 @@ def lower_collections(
 ) -> tuple[Lowered, list[Any]]:
     """`graphs.lower_collections`, followed by the lowering passes."""
 
-    def lower_all(is_lazy: bool) -> Lowered:
+    def lower_all(laziness: Laziness) -> Lowered:
         nonlocal collections
-        lowered, collections = graphs.lower_collections(collections, optimize_graph, finalize, has_retries, is_lazy)
+        lowered, collections = graphs.lower_collections(collections, optimize_graph, finalize, has_retries, laziness)
         return lowered
 
     lowered = run_lowering(lower_all, LOWERING_PASSES, settings)

@@ -85,7 +85,7 @@ def _can_restart(client: Client, dsk: Any, keys: Any) -> bool:
 
 def _get(client: Client, dsk: Any, keys: Any, sync: bool, options: Mapping[str, Any]) -> Any:
     notice = PlanningNotice(find_arrays(dsk))
-    settings = _passes.read_settings()
+    settings = _read_settings(client)
     with paused_gc(), notice.watch():
         lowered = _passes.lower(dsk, keys, settings, _lowers_for_retries(client, options))
     lowered = lowered._replace(keys=[lowered.keys, repetition.appending_keys(lowered.graph)])
@@ -142,7 +142,7 @@ def persist(client: Client, collections: Any, optimize_graph: bool = True, **opt
 
 def submit_unlisted(client: Client, expression: Any) -> list[list[Task]]:
     """See `Client._submit_unlisted`."""
-    settings = _passes.read_settings()
+    settings = _read_settings(client)
     lowered = _passes.lower(expression, expression.__dask_keys__(), settings)
     futures = _submit_lowered(
         client, lowered, {}, keeps_futures=False, staging=Staging.NONE, notice=PlanningNotice({}), settings=settings
@@ -190,7 +190,7 @@ def _submit_together(
     """
     positions = [position for position, value in enumerate(values) if is_dask_collection(value)]
     notice = PlanningNotice(find_arrays_of(values[position] for position in positions))
-    settings = _passes.read_settings()
+    settings = _read_settings(client)
     with paused_gc(), notice.watch():
         chosen = [values[position] for position in positions]
         has_retries = _lowers_for_retries(client, options)
@@ -267,6 +267,10 @@ def _join_submitter(
 
 def _target_of(client: Client) -> Target:
     return Target(client, is_local=type(client.cluster) is LocalCluster)
+
+
+def _read_settings(client: Client) -> PassSettings:
+    return _passes.read_settings(has_journal=not client._journal().allows_lowering_by_options)
 
 
 def _lowers_for_retries(client: Client, options: Mapping[str, Any]) -> bool:

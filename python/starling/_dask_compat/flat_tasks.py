@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import dataclasses
 import enum
+import functools
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from dask import _task_spec
@@ -15,6 +17,10 @@ from dask._task_spec import Alias, DataNode, GraphNode, Task, TaskRef
 from dask.order import order
 
 EXECUTE_SUBGRAPH: Final[Any] = getattr(_task_spec, "_execute_subgraph", object())
+_NODE_CLASSES: Final = (GraphNode, TaskRef)
+_INDEX_CLASSES: Final = (tuple, int, slice)
+_SINGLE_CALL_ARGUMENTS_MAX: Final = 6
+"""It bounds the number of cached structures."""
 
 
 class Kind(enum.IntEnum):
@@ -50,16 +56,19 @@ class Structure(NamedTuple):
             operand = self.bindings[operand[1]]
         return operand
 
-    def call_order(self) -> list[int]:
+    def call_order(self) -> Sequence[int]:
         """The indices of the calls, in the order in which Dask would run them."""
-        if not self.bindings:
-            return list(range(len(self.calls)))
-        graph = {}
-        for index, (operands, _) in enumerate(self.calls):
-            sources = [TaskRef(("call", at)) for kind, at in map(self.resolve, operands) if kind == _CALL]
-            graph["call", index] = Task(("call", index), print, *sources)
-        priorities: Any = order(graph)
-        return sorted(range(len(self.calls)), key=lambda index: priorities["call", index])
+        return _order_calls(self) if self.bindings else range(len(self.calls))
+
+
+@functools.lru_cache(256)
+def _order_calls(structure: Structure) -> tuple[int, ...]:
+    graph = {}
+    for index, (operands, _) in enumerate(structure.calls):
+        sources = [TaskRef(("call", at)) for kind, at in map(structure.resolve, operands) if kind == _CALL]
+        graph["call", index] = Task(("call", index), print, *sources)
+    priorities: Any = order(graph)
+    return tuple(sorted(range(len(structure.calls)), key=lambda index: priorities["call", index]))
 
 
 class FlatTask(NamedTuple):
@@ -94,6 +103,8 @@ def flatten_with_keys(node: GraphNode, accepts_futures: bool = True) -> tuple[Fl
 
     Raises `ValueError` if the task has an unknown form.
     """
+    if type(node) is Task and not node.kwargs and (task := _flatten_single_call(node)) is not None:
+        return task, []
     flattener = _Flattener(accepts_futures)
     try:
         result = flattener.add(node, None)
@@ -101,6 +112,37 @@ def flatten_with_keys(node: GraphNode, accepts_futures: bool = True) -> tuple[Fl
         raise ValueError("the task has an unknown form") from error
     structure = Structure(tuple(flattener.calls), tuple(flattener.bindings), result)
     return FlatTask(structure, flattener.literals, tuple(flattener.inputs)), flattener.fused_nodes
+
+
+def _flatten_single_call(task: Task) -> FlatTask | None:
+    """What `_Flattener` gives, in half the time, for a call on distinct keys and indices. Most of the tasks that slice,
+    shuffle or rechunk an array are such."""
+    literals = [task.func]
+    inputs = []
+    kinds = []
+    for argument in task.args:
+        if type(argument) in _INDEX_CLASSES:
+            literals.append(argument)
+            kinds.append(_LITERAL)
+        elif type(argument) is TaskRef or type(argument) is Alias:
+            inputs.append(argument.key if type(argument) is TaskRef else argument.target)
+            kinds.append(_INPUT)
+        else:
+            return None
+    if len(inputs) != len(task.dependencies) or len(kinds) > _SINGLE_CALL_ARGUMENTS_MAX:
+        return None
+    return FlatTask(_structure_of_call(tuple(kinds)), literals, tuple(inputs))
+
+
+@functools.cache
+def _structure_of_call(kinds: tuple[int, ...]) -> Structure:
+    """`kinds` has that of each argument."""
+    counts = {_INPUT: 0, _LITERAL: 0}
+    operands = []
+    for kind in _LITERAL, *kinds:
+        operands.append((kind, counts[kind]))
+        counts[kind] += 1
+    return Structure(calls=((tuple(operands), ()),), bindings=(), result=(_CALL, 0))
 
 
 class _Flattener:
@@ -115,7 +157,7 @@ class _Flattener:
         self.bindings: list[Any] = []
 
     def add(self, value: Any, scope: _Scope) -> Operand:
-        if isinstance(value, (GraphNode, TaskRef)):
+        if isinstance(value, _NODE_CLASSES):
             kind: Any = type(value)
             if kind is TaskRef or (self._accepts_futures and isinstance(value, TaskRef)):
                 return self._add_reference(value.key, scope)
@@ -141,10 +183,19 @@ class _Flattener:
         args, kwargs = task.args, task.kwargs
         if task.func is EXECUTE_SUBGRAPH and not kwargs and tuple(map(type, args[:3:2])) == (dict, tuple):
             return self._add_subgraph(scope, *args)
-        self.literals.append(task.func)
-        operands = [(_LITERAL, len(self.literals) - 1)]
+        literals = self.literals
+        operands = [(_LITERAL, len(literals))]
+        literals.append(task.func)
         for argument in (*args, *kwargs.values()) if kwargs else args:
-            operands.append(self.add(argument, scope))
+            if type(argument) is TaskRef:
+                operands.append(self._add_reference(argument.key, scope))
+            elif type(argument) is Alias:
+                operands.append(self._add_reference(argument.target, scope))
+            elif isinstance(argument, _NODE_CLASSES):
+                operands.append(self.add(argument, scope))
+            else:
+                operands.append((_LITERAL, len(literals)))
+                literals.append(argument)
         self.calls.append((tuple(operands), tuple(kwargs)))
         return _CALL, len(self.calls) - 1
 

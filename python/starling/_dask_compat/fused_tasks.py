@@ -8,6 +8,7 @@ from typing import Any
 from dask._task_spec import Alias, GraphNode, Task
 
 from starling._dask_compat.flat_tasks import EXECUTE_SUBGRAPH
+from starling._dask_compat.lazy_tasks import ChainTask
 from starling._dask_compat.lowered import Graph, unwrap_copy
 
 
@@ -36,6 +37,8 @@ def with_call(task: Task, function: Callable[..., Any], *args: Any) -> Task:
 
 def last_step(node: GraphNode) -> GraphNode:
     """The step that gives a task's result."""
+    if type(node) is ChainTask:
+        node = node.tasks[-1]
     while type(node) is Task and node.func is EXECUTE_SUBGRAPH:
         subgraph, output = node.args[:2]
         node = subgraph[output]
@@ -44,6 +47,8 @@ def last_step(node: GraphNode) -> GraphNode:
 
 def without_last_step(node: Any) -> GraphNode:
     """A node that gives the only input of that step."""
+    if type(node) is ChainTask:
+        return ChainTask(node.key, (*node.tasks[:-1], without_last_step(node.tasks[-1])))
     if node.func is EXECUTE_SUBGRAPH:
         subgraph, output = node.args[:2]
         return with_call(node, node.func, {**subgraph, output: without_last_step(subgraph[output])}, *node.args[1:])

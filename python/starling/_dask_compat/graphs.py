@@ -19,7 +19,7 @@ if _problem := releases.why_unsupported():
 from dask._task_spec import Alias, DataNode, GraphNode, List, Task, TaskRef
 
 from starling._dask_compat.lazy_tasks import TASK_CLASSES
-from starling._dask_compat.lowered import INLINE_BYTES_MAX, Graph, Lowered, lower_graph, map_keys
+from starling._dask_compat.lowered import INLINE_BYTES_MAX, Graph, Laziness, Lowered, lower_graph, map_keys
 
 if releases.schedules_expressions():
     from starling._dask_compat import lowering
@@ -46,20 +46,25 @@ __all__ = [
 ]
 
 
-def lower(dsk: Any, keys: Any, has_retries: bool = False, is_lazy: bool = True) -> Lowered:
-    """The tasks of what Dask gives to a scheduler. The keys keep their nesting, but may change. Unless `is_lazy`, Dask
-    itself expands even a large graph."""
+def lower(
+    dsk: Any, keys: Any, has_retries: bool = False, laziness: Laziness = Laziness.LARGE_OR_FAST_BLOCKS
+) -> Lowered:
+    """The tasks of what Dask gives to a scheduler. The keys keep their nesting, but may change."""
     if isinstance(dsk, Mapping):
         return lower_graph(dsk, keys)
-    return lowering.lower_expression(dsk, keys, has_retries, is_lazy)
+    return lowering.lower_expression(dsk, keys, has_retries, laziness)
 
 
 def lower_collections(
-    collections: list[Any], optimize_graph: bool, finalize: bool, has_retries: bool = False, is_lazy: bool = True
+    collections: list[Any],
+    optimize_graph: bool,
+    finalize: bool,
+    has_retries: bool = False,
+    laziness: Laziness = Laziness.LARGE_OR_FAST_BLOCKS,
 ) -> tuple[Lowered, list[Any]]:
     """One graph for all collections, with a flat list of keys for each: the key of its result if `finalize`, and
     otherwise those of its partitions. Also returns the collections that can be rebuilt from these partitions."""
-    return lowering.lower_collections(collections, optimize_graph, finalize, has_retries, is_lazy)
+    return lowering.lower_collections(collections, optimize_graph, finalize, has_retries, laziness)
 
 
 def accepts_rename(collection: Any) -> bool:

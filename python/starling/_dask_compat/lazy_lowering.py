@@ -15,32 +15,41 @@ from typing import Any, Final
 
 from dask import config, get_annotations
 from dask._expr import HLGExpr
-from dask._task_spec import Alias, DataNode, GraphNode, TaskRef, convert_legacy_graph
+from dask._task_spec import Alias, DataNode, GraphNode, Task, TaskRef, convert_legacy_graph
 from dask.blockwise import Blockwise, optimize_blockwise
 from dask.core import flatten
 from dask.highlevelgraph import HighLevelGraph, MaterializedLayer
 from dask.sizeof import sizeof
 
+from starling._dask_compat.flat_tasks import Pattern
 from starling._dask_compat.joins import UNEXAMINED, Join, may_join
 from starling._dask_compat.lazy_tasks import BlockwiseLayer, ChainTask, LayerTask, ReductionLayer
-from starling._dask_compat.lowered import INLINE_BYTES_MAX
+from starling._dask_compat.lowered import INLINE_BYTES_MAX, Laziness, largest_block_bytes
 from starling._declines import note_decline
 from starling._protocol import call_format, wire
 
 _BLOCKS_MIN: Final = 1000
 """A graph is lowered here if a layer has so many tasks, or if it has so many layers: the time for which Dask culls
 grows with the square of their number."""
+_FAST_TASKS_MIN: Final = 256
+_FAST_BLOCK_BYTES_MIN: Final = 128 * 1024
+"""So is one of arrays with so many tasks in all, if its blocks are large enough for the rules of fast blocks."""
+_KEY_ITEMS: Final = frozenset((str, int, float))
 _REQUESTS: Final = frozenset(("cores", "resources", "resume", "speculative", "task_cores"))
 """The annotations that `_dask_hooks/allocations.py` may keep, of those that Dask's optimizer of arrays drops."""
 
 
-def lower_lazily(expression: Any) -> dict[Any, GraphNode] | None:
+def lower_lazily(expression: Any, laziness: Laziness) -> dict[Any, GraphNode] | None:
     """The tasks of an `HLGExpr`. `None` if it is small, or has another optimizer, or annotations that take effect."""
     layers = _layers_of(expression)
-    if len(layers) < _BLOCKS_MIN and not any(map(_is_large, layers)):
+    if not layers:
         return None
     optimizer, arrays = expression.low_level_optimizer, sys.modules.get("dask.array.optimization")
     is_array = arrays is not None and optimizer is arrays.optimize
+    is_large = len(layers) >= _BLOCKS_MIN or any(map(_is_large, layers))
+    may_be_smaller = is_array and laziness is Laziness.LARGE_OR_FAST_BLOCKS
+    if not is_large and not (may_be_smaller and _has_fast_blocks(expression, layers)):
+        return None
     if is_array and not (hasattr(arrays, "GETTERS") and hasattr(arrays, "_optimize_slices")):
         note_decline("Dask's optimizer of arrays has changed")
         return None
@@ -71,6 +80,17 @@ def _layers_of(expression: Any) -> Collection[Any]:
     return expression.layers.values() if isinstance(expression, HighLevelGraph) else ()
 
 
+def _has_fast_blocks(expression: Any, layers: Collection[Any]) -> bool:
+    task_count = 0
+    for layer in layers:
+        # A layer of another class builds its tasks to count them.
+        if type(layer) in (Blockwise, MaterializedLayer):
+            task_count += len(layer)
+        if task_count >= _FAST_TASKS_MIN:
+            return largest_block_bytes(expression) >= _FAST_BLOCK_BYTES_MIN
+    return False
+
+
 def _is_large(layer: Any) -> bool:
     if type(layer) is not Blockwise:
         return type(layer) is MaterializedLayer and len(layer) >= _BLOCKS_MIN
@@ -85,6 +105,7 @@ class _Layers:
         self._materialized: dict[Any, Any] = {}
         self._blockwise: dict[Any, Any] = {}
         self._reductions: dict[Any, ReductionLayer] = {}
+        self._patterns_by_nesting: dict[tuple[int, ...], Pattern | None] = {}
         self._literals: dict[Any, DataNode | None] = {}
         for layer in graph.layers.values():
             if type(layer) is Blockwise and not layer.output_blocks:
@@ -100,10 +121,11 @@ class _Layers:
         if key not in self._materialized:
             return None if (layer := self._blockwise_of(key)) is None else layer.task(key)
         value = self._materialized[key]
-        if isinstance(value, GraphNode) and not isinstance(value, Alias):
+        if type(value) is tuple:
+            if (task := self._reduction_task(key, value) or self._selection_task(key, value)) is not None:
+                return task
+        elif isinstance(value, GraphNode) and not (isinstance(value, Alias) and value.target == key):
             return value
-        if type(value) is tuple and (task := self._reduction_task(key, value)) is not None:
-            return task
         if type(value).__name__ == "ndarray":
             return DataNode(key, value)
         node: GraphNode | None = convert_legacy_graph({key: value}, self).get(key)
@@ -132,6 +154,15 @@ class _Layers:
         literal = self._literals[key]
         return argument if literal is None else literal
 
+    def _selection_task(self, key: Any, task: tuple[Any, ...]) -> Task | None:
+        """What Dask makes of `(function, key, slices)`, without its search for keys among the slices."""
+        if len(task) != 3 or not callable(task[0]) or type(task[1]) is not tuple or type(task[2]) is not tuple:
+            return None
+        function, source, index = task
+        if set(map(type, index)) != {slice} or not _KEY_ITEMS.issuperset(map(type, source)) or source not in self:
+            return None
+        return Task(key, function, Alias(source), index)
+
     def _reduction_task(self, key: Any, task: tuple[Any, ...]) -> LayerTask | None:
         if len(task) != 2 or type(task[1]) not in (list, tuple) or not callable(task[0]) or type(key) is not tuple:
             return None
@@ -139,6 +170,10 @@ class _Layers:
         if type(task[1]) is tuple and type(task[0]) is not functools.partial:
             return None
         items, shape = (task[1], [len(task[1])]) if type(task[1]) is list else ([task[1]], [])
+        # Most axes are not reduced, and have lists of one item.
+        while len(items) == 1 and type(items[0]) is list:
+            items = items[0]
+            shape.append(len(items))
         while (kinds := set(map(type, items))) == {list}:
             if len(lengths := set(map(len, items))) > 1:
                 return None
@@ -152,7 +187,10 @@ class _Layers:
             return None
         inputs, form = tuple(items), (key[:1], *shape)
         if (layer := self._reductions.get(form)) is None:
-            layer = self._reductions[form] = ReductionLayer(self._materialized, key, inputs)
+            nesting = tuple(shape)
+            similar = self._patterns_by_nesting.get(nesting)
+            layer = self._reductions[form] = ReductionLayer(self._materialized, key, inputs, similar)
+            self._patterns_by_nesting[nesting] = layer.pattern
         return LayerTask(key, inputs, layer) if layer.function is task[0] and layer.pattern is not None else None
 
 
@@ -184,15 +222,18 @@ def _cull(layers: _Layers, keys: list[Any]) -> tuple[dict[Any, GraphNode], set[A
 
 def _fuse_chains(nodes: dict[Any, GraphNode], shared: set[Any]) -> None:
     """Fuses each node that is the only input of its only dependent into that dependent."""
-    for key in [key for key, node in nodes.items() if len(node.dependencies) == 1 and _can_fuse(key, node)]:
-        if key not in nodes:
+    for key, node in list(nodes.items()):
+        inputs = node.dependencies
+        if len(inputs) != 1 or not shared.isdisjoint(inputs) or key not in nodes or not _can_fuse(key, node):
             continue
-        chain = [nodes[key]]
-        while len(chain[-1].dependencies) == 1:
-            (source,) = chain[-1].dependencies
-            if source in shared or source not in nodes or not _can_fuse(source, nodes[source]):
+        chain = [node]
+        while len(inputs) == 1:
+            (source,) = inputs
+            if source in shared or (earlier := nodes.get(source)) is None or not _can_fuse(source, earlier):
                 break
-            chain.append(nodes.pop(source))
+            del nodes[source]
+            chain.append(earlier)
+            inputs = earlier.dependencies
         if len(chain) > 1:
             nodes[key] = ChainTask(key, tuple(reversed(chain)))
 

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from dask._task_spec import GraphNode, Task, convert_legacy_graph
 from dask.optimization import default_fused_keys_renamer
 
-from starling._dask_compat.flat_tasks import Pattern, flatten_task
+from starling._dask_compat.flat_tasks import FlatTask, Pattern, flatten_task
 
 _IMMUTABLE_ARGUMENTS: Final = frozenset(("ArrayBlockIdDep", "ArrayChunkShapeDep", "ArraySliceDep", "BlockIndex"))
 """The subclasses of Dask's `BlockwiseDep` that give each block a tuple of integers or slices."""
@@ -29,6 +29,9 @@ class LazyTask(GraphNode):  # type: ignore[misc]
     """Stands for a task. Unlike those of Dask's nodes, its dependencies may be a tuple."""
 
     __slots__ = ()
+    # The passes read these for each task, and attributes take a fraction of the time of Dask's properties.
+    dependencies: Any = GraphNode._dependencies
+    block_fusion = False
 
     def expand(self) -> GraphNode:
         """Builds Dask's task."""
@@ -128,6 +131,13 @@ class ChainTask(LazyTask):
         return fused
 
 
+def flatten_node(node: GraphNode) -> FlatTask | None:
+    """`flatten_task` for a node that may be lazy. The task of a layer is not built."""
+    if type(node) is LayerTask and (pattern := node.layer.pattern) is not None:
+        return FlatTask(pattern.example.structure, node.literals(), node.dependencies)
+    return flatten_task(node.expand() if isinstance(node, LazyTask) else node)
+
+
 def _is_basic_index(index: object) -> bool:
     return type(index) is tuple and all(type(item) is slice or isinstance(item, Integral) for item in index)
 
@@ -136,6 +146,7 @@ class BatchTask(LazyTask):
     """Small tasks that run as one. No other task joins it."""
 
     __slots__ = ("_build", "tasks")
+    block_fusion = True
 
     def __init__(
         self, key: Any, dependencies: Any, tasks: tuple[GraphNode, ...], build: Callable[[], GraphNode]
@@ -143,10 +154,6 @@ class BatchTask(LazyTask):
         self.key, self._dependencies = key, dependencies  # type: ignore[misc]
         self.tasks = tasks
         self._build = build
-
-    @property
-    def block_fusion(self) -> bool:
-        return True
 
     def expand(self) -> GraphNode:
         return self._build()
@@ -244,9 +251,11 @@ class BlockwiseLayer:
         if not self._inputs:
             return LayerTask(key, (), self)
         items = key + self._constants
+        if len(self._inputs) == 1:
+            return LayerTask(key, (self._inputs[0](items),), self)
         inputs = tuple([get(items) for get in self._inputs])
         # A block on the diagonal of `x + x.T` has fewer inputs than the pattern.
-        return LayerTask(key, inputs, self) if len(inputs) == 1 or len(set(inputs)) == len(inputs) else self.expand(key)
+        return LayerTask(key, inputs, self) if len(set(inputs)) == len(inputs) else self.expand(key)
 
     def variables(self, key: tuple[Any, ...]) -> tuple[Any, ...]:
         """The values of the pattern's variables for a block."""
@@ -283,11 +292,17 @@ class ReductionLayer:
     """Tasks of the form `(function, nested lists of keys)` with the same function and nesting, as in a tree
     reduction. The lists may also be a single key."""
 
-    def __init__(self, tasks: Mapping[Any, Any], key: Any, dependencies: tuple[Any, ...]) -> None:
+    def __init__(
+        self, tasks: Mapping[Any, Any], key: Any, dependencies: tuple[Any, ...], similar: Pattern | None
+    ) -> None:
+        """`similar` is the pattern of another layer with this nesting. flox has several layers for each cohort."""
         self._tasks = tasks
         self.function = tasks[key][0]
         self.takes_lists = type(tasks[key][1]) is list
-        example = flatten_task(self.expand(key, dependencies))
+        if similar is None:
+            example = flatten_task(self.expand(key, dependencies))
+        else:
+            example = FlatTask(similar.example.structure, [self.function, *similar.example.literals[1:]], dependencies)
         self.pattern = Pattern(example) if example is not None and example.inputs == dependencies else None
 
     def variables(self, key: Any) -> tuple[Any, ...]:

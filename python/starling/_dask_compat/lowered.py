@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 import math
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
@@ -16,6 +17,16 @@ Graph = Mapping[Any, GraphNode]
 
 INLINE_BYTES_MAX: Final = 16 * 1024
 """Literal values up to this size are inlined into the calls that use them."""
+
+
+class Laziness(enum.Enum):
+    """The graphs that `lazy_lowering.py` lowers in place of Dask."""
+
+    NONE = enum.auto()
+    LARGE = enum.auto()
+    """For a journal. A lazy task has another fingerprint than Dask's, so this choice must be that of all releases."""
+    LARGE_OR_FAST_BLOCKS = enum.auto()
+    """Also the smaller graphs of arrays whose tasks the passes of fast blocks would take apart again."""
 
 
 class Lowered(NamedTuple):

@@ -16,19 +16,19 @@ from starling import _fallbacks
 from starling._dask_compat.joins import UNKNOWN_FUNCTION, Join, may_join
 from starling._dask_compat.known_functions import Access
 from starling._dask_compat.lazy_lowering import lower_lazily
-from starling._dask_compat.lowered import Lowered, largest_block_bytes, map_keys
+from starling._dask_compat.lowered import Laziness, Lowered, largest_block_bytes, map_keys
 from starling._dask_compat.task_access import AccessFinder
 
 
-def lower_expression(expression: Any, keys: Any, has_retries: bool, is_lazy: bool) -> Lowered:
+def lower_expression(expression: Any, keys: Any, has_retries: bool, laziness: Laziness) -> Lowered:
     """The tasks of an optimized expression."""
     fused, keys = _fuse(expression, keys, has_retries)
     names, block_bytes = list(_layer_names(expression)), largest_block_bytes(expression)
-    return _materialize(fused, keys, is_lazy)._replace(layer_names=names, expression=fused, block_bytes=block_bytes)
+    return _materialize(fused, keys, laziness)._replace(layer_names=names, expression=fused, block_bytes=block_bytes)
 
 
 def lower_collections(
-    collections: list[Any], optimize_graph: bool, finalize: bool, has_retries: bool, is_lazy: bool
+    collections: list[Any], optimize_graph: bool, finalize: bool, has_retries: bool, laziness: Laziness
 ) -> tuple[Lowered, list[Any]]:
     # Dask sorts the collections of an expression by their optimizers, and does not restore their order.
     by_optimizer: dict[Any, dict[int, Any]] = {}
@@ -43,10 +43,10 @@ def lower_collections(
     for expressions in by_optimizer.values():
         roots = list(expressions.values())
         if finalize:
-            lowered = lower_expression(*optimize_results(roots), has_retries, is_lazy)
+            lowered = lower_expression(*optimize_results(roots), has_retries, laziness)
         else:
             optimized = _ExprSequence(*roots).optimize()
-            lowered = _materialize(optimized, optimized.__dask_keys__(), is_lazy)._replace(expression=optimized)
+            lowered = _materialize(optimized, optimized.__dask_keys__(), laziness)._replace(expression=optimized)
         graph.update(lowered.graph)
         for position, collection_keys in zip(expressions, lowered.keys, strict=True):
             keys[position] = list(flatten([collection_keys]))
@@ -71,11 +71,12 @@ def roots_of(finalize: Any) -> list[Any]:
     return list(operand.operands) if isinstance(operand, _ExprSequence) else []
 
 
-def _materialize(expression: Any, keys: Any, is_lazy: bool) -> Lowered:
+def _materialize(expression: Any, keys: Any, laziness: Laziness) -> Lowered:
     # Each operand of this class has its own optimizer.
-    operands = expression.operands if is_lazy and type(expression).__name__ == "_HLGExprSequence" else ()
+    is_sequence = type(expression).__name__ == "_HLGExprSequence"
+    operands = expression.operands if is_sequence and laziness is not Laziness.NONE else ()
     try:
-        graphs = list(map(lower_lazily, operands))
+        graphs = [lower_lazily(operand, laziness) for operand in operands]
     except _fallbacks.DELIBERATE:
         raise
     except Exception as error:

@@ -10,16 +10,16 @@ from dask.base import collections_to_dsk
 from dask.core import flatten
 from dask.delayed import Delayed
 
-from starling._dask_compat.lowered import Lowered, lower_graph
+from starling._dask_compat.lowered import Laziness, Lowered, lower_graph
 from starling._dask_compat.private_members import frame_class
 
 
-def lower_expression(expression: Any, keys: Any, has_retries: bool, is_lazy: bool) -> Lowered:
+def lower_expression(expression: Any, keys: Any, has_retries: bool, laziness: Laziness) -> Lowered:
     return lower_graph(expression.__dask_graph__(), keys)
 
 
 def lower_collections(
-    collections: list[Any], optimize_graph: bool, finalize: bool, has_retries: bool, is_lazy: bool
+    collections: list[Any], optimize_graph: bool, finalize: bool, has_retries: bool, laziness: Laziness
 ) -> tuple[Lowered, list[Any]]:
     frame = frame_class()
     graphs = [each.__dask_graph__() for each in collections if not isinstance(each, frame)]

@@ -35,8 +35,10 @@ class AccessFinder:
     def of_task(self, node: Any) -> Access:
         if type(node) in (BatchTask, ChainTask):
             return max(map(self.of_task, node.tasks))
-        if type(node) is LayerTask and (pattern := node.layer.pattern) is not None and pattern.are_variables_immutable:
-            return self.of_value(pattern.example.literals)
+        if type(node) is LayerTask and (pattern := node.layer.pattern) is not None:
+            if pattern.are_variables_immutable:
+                return self.of_value(pattern.example.literals)
+            return self._of_values(node.literals())
         try:
             task, _ = flatten_with_keys(node.expand() if type(node) is LayerTask else node)
         except ValueError:

@@ -29,6 +29,7 @@ _NAMES_MAX: Final = 3
 _ITEMS_MAX: Final = 32
 """A longer container is data, and not the arguments of a call."""
 _DEPTH_MAX: Final = 4
+_LEAVES: Final = frozenset((*serialization.PLAIN, slice))
 
 _Names = tuple[str, ...]
 
@@ -57,6 +58,8 @@ class _NameFinder:
 
     def __init__(self) -> None:
         self._by_kind: dict[Hashable, _Names] = {}
+        # By a value's id and depth. Each entry keeps its value alive, so that the id stays its own.
+        self._by_value: dict[tuple[int, int], tuple[_Names, object]] = {}
 
     def of_blocks(self, graph: TaskGraph) -> dict[Key, _Names]:
         """Only the blocks that have any. This loop sees every task of a graph, so it calls nothing for most."""
@@ -77,35 +80,41 @@ class _NameFinder:
                 else:
                     kind = step.key[:1] if type(step.key) is tuple else key[:1]
                 if kind not in by_kind:
-                    by_kind[kind] = _names_in(_literals_of(step), _DEPTH_MAX)
+                    by_kind[kind] = self._names_in(_literals_of(step), _DEPTH_MAX)
                 names += by_kind[kind]
             if names:
                 found[key] = names
         return found
 
+    def _names_in(self, values: Iterable[Any], depth: int) -> _Names:
+        names: _Names = ()
+        for value in values:
+            if type(value) in _LEAVES:
+                continue
+            entry = id(value), depth
+            if entry not in self._by_value:
+                self._by_value[entry] = self._examine(value, depth), value
+            names += self._by_value[entry][0]
+        return names
+
+    def _examine(self, value: Any, depth: int) -> _Names:
+        parts = _parts_of(value)
+        if parts is not None:
+            return self._names_in(parts, depth - 1) if depth else ()
+        if not callable(value) or not _is_of_user(value):
+            return ()
+        name = getattr(value, "__name__", None)
+        return (name.strip("<>") if isinstance(name, str) else type(value).__name__,)
+
 
 def _literals_of(node: GraphNode) -> list[Any]:
-    if type(node) is LayerTask and node.layer.pattern is not None:
-        return node.literals()
+    if type(node) is LayerTask and (pattern := node.layer.pattern) is not None:
+        return pattern.example.literals if pattern.are_variables_immutable else node.literals()
     try:
         task, _ = flatten_with_keys(node.expand() if type(node) is LayerTask else node)
     except ValueError:
         return []
     return task.literals
-
-
-def _names_in(values: Iterable[Any], depth: int) -> _Names:
-    names: _Names = ()
-    for value in values:
-        if type(value) in serialization.PLAIN or type(value) is slice:
-            continue
-        parts = _parts_of(value)
-        if parts is not None:
-            names += _names_in(parts, depth - 1) if depth else ()
-        elif callable(value) and _is_of_user(value):
-            name = getattr(value, "__name__", None)
-            names += (name.strip("<>") if isinstance(name, str) else type(value).__name__,)
-    return names
 
 
 def _parts_of(value: Any) -> Iterable[Any] | None:

@@ -10,7 +10,7 @@ from starling._dask_compat import remote_access
 from starling._dask_compat.flat_tasks import Kind, flatten_with_keys
 from starling._dask_compat.graphs import TASK_CLASSES, DataNode
 from starling._dask_compat.known_functions import Role, Writing, record_of
-from starling._dask_compat.lazy_tasks import LazyTask
+from starling._dask_compat.lazy_tasks import ChainTask, LayerTask, LazyTask, flatten_node
 from starling._graph.graph import TaskGraph
 
 
@@ -36,7 +36,11 @@ def updates_remote_array(graph: TaskGraph) -> bool:
 
 def _accesses_of(graph: TaskGraph, node: Any) -> Iterator[tuple[str | None, bool]]:
     """Each array, and whether it is written."""
-    task, _ = flatten_with_keys(node.expand() if isinstance(node, LazyTask) else node)
+    if type(node) is ChainTask and all(type(step) is LayerTask for step in node.tasks):
+        for step in node.tasks:
+            yield from _accesses_of(graph, step)
+        return
+    task = flatten_node(node) or flatten_with_keys(node.expand() if isinstance(node, LazyTask) else node)[0]
 
     def value_of(operand: tuple[int, int]) -> Any:
         kind, number = task.structure.resolve(operand)

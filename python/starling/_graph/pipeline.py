@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, TypeAlias
 import dask
 
 from starling._core.garbage_collection import paused_gc
-from starling._dask_compat.lowered import Graph, Lowered
+from starling._dask_compat.lowered import Graph, Laziness, Lowered
 from starling._fallbacks import DELIBERATE, STRICT_VARIABLE, Failure
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.pickling import Runners, pickle_tasks
@@ -49,15 +49,17 @@ class PassSettings(NamedTuple):
     """The names of the optional passes that are switched off."""
     logs: bool
     validates: bool
+    laziness: Laziness
 
 
-def read_pass_settings(optional_names: Sequence[str]) -> PassSettings:
+def read_pass_settings(optional_names: Sequence[str], has_journal: bool) -> PassSettings:
     """Raises `ValueError` unless Dask's setting names only these passes."""
     setting = dask.config.get(SKIP_SETTING, None)
     return PassSettings(
         skipped=_parse_skipped(setting, optional_names) if setting else frozenset(),
         logs=logger.isEnabledFor(logging.DEBUG),
         validates=os.environ.get(STRICT_VARIABLE) == "1",
+        laziness=Laziness.LARGE if has_journal else Laziness.LARGE_OR_FAST_BLOCKS,
     )
 
 
@@ -77,17 +79,19 @@ def _parse_skipped(setting: object, optional_names: Sequence[str]) -> frozenset[
     return frozenset(name for name in optional_names if name in names or "all" in names)
 
 
-def run_lowering(lower: Callable[[bool], Lowered], passes: Sequence[LoweringPass], settings: PassSettings) -> Lowered:
-    """Calls `lower` with whether it may be lazy, and applies the passes to its result."""
+def run_lowering(
+    lower: Callable[[Laziness], Lowered], passes: Sequence[LoweringPass], settings: PassSettings
+) -> Lowered:
+    """Calls `lower` with how lazy it may be, and applies the passes to its result."""
     if LAZY_LOWERING in settings.skipped:
         _log_skipped(LAZY_LOWERING)
-        lowered = lower(False)
+        lowered = lower(Laziness.NONE)
     elif settings.logs:
         from starling._graph.pass_log import describe_lazy_tasks, run_logged
 
-        lowered = run_logged(logger, LAZY_LOWERING, functools.partial(lower, True), describe_lazy_tasks)
+        lowered = run_logged(logger, LAZY_LOWERING, functools.partial(lower, settings.laziness), describe_lazy_tasks)
     else:
-        lowered = lower(True)
+        lowered = lower(settings.laziness)
     for lowering_pass in passes:
         if lowering_pass.__name__ in settings.skipped:
             _log_skipped(lowering_pass.__name__)

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable
 
 from starling._dask_compat import joins
-from starling._dask_compat.flat_tasks import FlatTask, flatten_task
+from starling._dask_compat.flat_tasks import FlatTask
 from starling._dask_compat.joins import Facts, Join, Verdict, Writes
 from starling._dask_compat.known_functions import Access, Writing, record_of
-from starling._dask_compat.lazy_tasks import LazyTask
+from starling._dask_compat.lazy_tasks import flatten_node
 from starling._dask_compat.task_access import AccessFinder
 from starling._graph.graph import Key, TaskGraph, layer_of
 
@@ -63,8 +63,7 @@ class StepFacts:
         return Writes.FILES
 
     def _may_write_in_place(self, key: Key) -> bool:
-        node = self._graph.nodes[key]
-        task = flatten_task(node.expand() if isinstance(node, LazyTask) else node)
+        task = flatten_node(self._graph.nodes[key])
         if task is None:
             return True
         records = [record_of(literal) for literal in task.literals if callable(literal)]

@@ -32,7 +32,7 @@ def fingerprint_collections(
 ) -> bytes | None:
     """A hash of what computes these collections, without the draws of their impure tasks, and with or without the
     stamps of their input files. `None` if they cannot be resumed. Nothing is submitted, except by Dask's optimizer."""
-    settings = _passes.read_settings()
+    settings = _passes.read_settings(has_journal=True)
     lowered, _ = _passes.lower_collections(list(collections), optimize_graph=False, finalize=False, settings=settings)
     traits = Traits()
     fingerprint = _fingerprint_graph(Describer(job, session, lowered.graph, {}), list(flatten(lowered.keys)), traits)
@@ -129,7 +129,7 @@ def _find_key(job: JournalRun, session: Session, roots: list[Any]) -> tuple[byte
                 hashed = digest(hasher.encode([type(expression), *operands], traits))
             else:
                 source = expression.lower_completely()
-                lowered = _passes.lower(source, source.__dask_keys__(), _passes.read_settings())
+                lowered = _passes.lower(source, source.__dask_keys__(), _passes.read_settings(has_journal=True))
                 describer = Describer(job, session, lowered.graph, {})
                 hashed = _fingerprint_graph(describer, list(flatten(lowered.keys)), traits)
                 hasher.has_user_code |= describer.hasher.has_user_code

@@ -67,5 +67,7 @@ def _parts_of_bundles(graph: TaskGraph) -> dict[Key, Any]:
 
 def _is_read(node: Any, parts: dict[Key, Any]) -> bool:
     """True if the task takes a bundle, or one side of a target that was read for several exchanges."""
+    if parts.keys().isdisjoint(node.dependencies):
+        return False
     is_side = type(getattr(node, "func", None)) is operator.itemgetter
     return any(name in parts and (is_side or parts[name] != name) for name in node.dependencies)

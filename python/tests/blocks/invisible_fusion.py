@@ -26,6 +26,7 @@ import zarr
 from slow_store import SlowStore
 
 from starling import Client, futures_of, wait
+from starling._dask_compat import lazy_lowering
 
 FIRST_SEED = int(os.environ.get("BLOCK_SEED", 0))
 CASE_COUNT = int(os.environ.get("FUSION_CASES", 24))
@@ -297,11 +298,15 @@ CASES = {
 }
 
 
-@pytest.mark.parametrize("case", CASES.values(), ids=list(CASES))
-def test_fusion_changes_no_outcome_and_no_write(cluster, tmp_path, case):
+@pytest.mark.parametrize("name", CASES)
+def test_fusion_changes_no_outcome_and_no_write(cluster, tmp_path, monkeypatch, name):
+    case = CASES[name]
     with dask.config.set({"starling.native": "off"}):
         plain = Run(cluster, case, tmp_path / "plain")
         expected = plain.outcomes()
+    # An odd seed is lowered as a graph of the usual size is.
+    if name.endswith(tuple("13579")):
+        monkeypatch.setattr(lazy_lowering, "_BLOCKS_MIN", 1)
     with dask.config.set({"starling.native-min-size": 0}):
         fused = Run(cluster, case, tmp_path / "fused")
         outcomes = fused.outcomes()

@@ -9,7 +9,7 @@ import dataclasses
 import functools
 import math
 from collections.abc import Hashable, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 
@@ -19,6 +19,8 @@ from starling._dask_compat.graphs import Alias, GraphNode, Task
 from starling._dask_compat.lazy_tasks import BlockwiseLayer, ChainTask, LayerTask
 from starling._dask_compat.lowered import unwrap_copy
 from starling._graph.graph import Key, layer_of
+
+_INDEX_TYPES: Final = frozenset((type(None), int, slice, str, bytes, np.int64))
 
 
 @dataclasses.dataclass(eq=False, slots=True)
@@ -139,7 +141,8 @@ class Compiler:
         pattern = layer.pattern
         assert pattern is not None
         literals = node.literals()
-        code = self._code_of(pattern.example._replace(literals=literals))
+        example = FlatTask(pattern.example.structure, literals, pattern.example.inputs)
+        code = self._code_of(example, _signature(example))
         form = Form(code, literals, set(pattern.variables), are_variables_immutable=pattern.are_variables_immutable)
         if type(layer) is BlockwiseLayer:
             form.unique_variables = layer.unique_variables()
@@ -150,7 +153,12 @@ class Compiler:
 
     def _compile_chain(self, chain: ChainTask) -> tuple[Form | None, Sequence[Key]]:
         first, inputs = self.compile(chain.tasks[0])
-        parts: Any = (first, *[self.compile(task)[0] for task in chain.tasks[1:] if type(task) is not Alias])
+        parts: Any = (first,)
+        for task in chain.tasks[1:]:
+            if type(task) is LayerTask:
+                parts += (self._layer_forms.get(task.layer) or self._compile_layer(task),)
+            elif type(task) is not Alias:
+                parts += (self.compile(task)[0],)
         if parts not in self._chain_forms:
             if None in parts:
                 return None, inputs
@@ -172,33 +180,31 @@ class Compiler:
     def _compile_flat(self, node: GraphNode, task: FlatTask | None) -> tuple[Form | None, Sequence[Key]]:
         if task is None:
             return None, tuple(node.dependencies)
-        entry = layer_of(node.key), _signature(task)
+        signature = _signature(task)
+        entry = layer_of(node.key), signature
         form = self._task_forms.get(entry)
         if form is None:
-            form = self._task_forms[entry] = Form(self._code_of(task), task.literals)
+            form = self._task_forms[entry] = Form(self._code_of(task, signature), task.literals)
         form.observe(task.literals)
         self._flattened[id(node)] = _Flattened(node, form, task.inputs, task.literals)
         return form, task.inputs
 
-    def _code_of(self, task: FlatTask) -> Code:
+    def _code_of(self, task: FlatTask, signature: Hashable) -> Code:
         # The example of a form keeps the functions alive, so their ids stay their own.
-        signature = _signature(task)
-        if signature not in self._codes_by_functions:
+        code = self._codes_by_functions.get(signature)
+        if code is None:
             code = compile_calls(task.structure, len(task.inputs), task.literals)
             # flox has other functions for each cohort, whose regions can still share a program.
             value = code.input_count, code.literal_count, code.instructions, code.results
-            self._codes_by_functions[signature] = self._codes_by_value.setdefault(value, code)
-        return self._codes_by_functions[signature]
+            code = self._codes_by_functions[signature] = self._codes_by_value.setdefault(value, code)
+        return code
 
 
 def _signature(task: FlatTask) -> Hashable:
     """Equal for tasks that make the same calls of the same functions. The types of the other literals count too, since
     they decide whether a call preserves its inputs."""
-    function_ids = []
-    for literal in task.literals:
-        if callable(literal):
-            function_ids.append(id(literal))
-    return task.structure, *function_ids, *map(type, task.literals)
+    functions = filter(callable, task.literals)
+    return task.structure, *map(id, functions), *map(type, task.literals)
 
 
 def _join_chain(codes: tuple[Code, ...]) -> Code:
@@ -214,8 +220,8 @@ def _join_chain(codes: tuple[Code, ...]) -> Code:
 def _is_index(value: object) -> bool:
     """True for the immutable values by which the tasks of a layer usually differ."""
     if type(value) is tuple:
-        return all(map(_is_index, value))
-    return value is None or type(value) in (int, slice, str, np.int64)
+        return _INDEX_TYPES.issuperset(map(type, value)) or all(map(_is_index, value))
+    return type(value) in _INDEX_TYPES
 
 
 def _count_read_elements(code: Code, literals: Sequence[object]) -> int:

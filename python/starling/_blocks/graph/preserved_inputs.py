@@ -7,13 +7,14 @@ an output as an argument, or a function of the user.
 from __future__ import annotations
 
 import functools
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from starling._dask_compat.block_functions import is_toolz
 from starling._dask_compat.known_functions import UFUNC, Access, known_name, record_of, unwrap
 
 _CHANGING_KEYWORDS: Final = frozenset(("out", "overwrite_input"))
+_SCALARS: Final = frozenset((type(None), bool, int, float, str, slice))
 
 
 class Part(NamedTuple):
@@ -65,12 +66,17 @@ def _is_harmless_value(value: Any) -> bool:
     """False if the value has a function that may change an array, or write."""
     kind = type(value)
     if kind in (tuple, list, dict):
-        return all(map(_is_harmless_value, value.values() if kind is dict else value))
+        return all(map(_is_harmless_value, _without_scalars(value.values() if kind is dict else value)))
     if kind.__name__ == "Aggregation" and kind.__module__ == "flox.aggregations":
-        return all(map(_is_of_flox, vars(value).values()))
+        return all(map(_is_of_flox, _without_scalars(vars(value).values())))
     if not callable(value):
         return True
     return all(_is_harmless_function(part.function) and _has_harmless_arguments(part) for part in parts_of(value))
+
+
+def _without_scalars(values: Iterable[object]) -> list[object]:
+    """Most arguments are scalars, and this spares a call for each."""
+    return [value for value in values if type(value) not in _SCALARS]
 
 
 def _is_harmless_function(function: object) -> bool:

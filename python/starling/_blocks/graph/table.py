@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from starling._blocks.graph.forms import Compiler, Form
 from starling._dask_compat.graphs import TASK_CLASSES, Alias, DataNode, GraphNode
-from starling._dask_compat.lazy_tasks import LayerTask
+from starling._dask_compat.lazy_tasks import ChainTask, LayerTask
 from starling._dask_compat.lowered import unwrap_copy
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.splitting import selection_of
@@ -27,6 +27,8 @@ Mask: TypeAlias = NDArray[np.bool_]
 
 _UNSEEN: Final = -2
 _ON_PATH: Final = -1
+_VALUE_CLASSES: Final = (Alias, DataNode)
+_LAZY_CLASSES: Final = (LayerTask, ChainTask)
 
 
 class Edges(NamedTuple):
@@ -79,7 +81,7 @@ class TaskTable:
         self._value_keys: list[Key] = []
         self._replaced_literals: dict[int, Sequence[object]] = {}
         self._traversal: Traversal | None = None
-        self.keys = [key for key, node in graph.nodes.items() if not isinstance(node, (Alias, DataNode))]
+        self.keys = [key for key, node in graph.nodes.items() if not isinstance(node, _VALUE_CLASSES)]
         self.layers = [key[0] if type(key) is tuple and key else key for key in self.keys]
         self.forms: list[Form | None] = []
         """`None` for a task that has to stay as it is."""
@@ -93,16 +95,21 @@ class TaskTable:
 
     def _add_rows(self, graph: TaskGraph, numbers: _Numbering) -> None:
         has_actors = bool(graph.actors)
-        for key in self.keys:
-            node = graph.nodes[key]
-            if (type(node) is LayerTask and not has_actors) or _may_rewrite(graph, key, node):
+        number_of = numbers.__getitem__
+        for key, node in graph.nodes.items():
+            if type(node) in _LAZY_CLASSES and not has_actors:
+                form, names = self._compiler.compile(node)
+            elif isinstance(node, _VALUE_CLASSES):
+                continue
+            elif _may_rewrite(graph, key, node):
                 form, names = self._compiler.compile(node)
             else:
                 form, names = None, tuple(node.dependencies)
-            inputs = tuple(map(numbers.__getitem__, names)) if names else ()
+            inputs = tuple(map(number_of, names)) if names else ()
             self.forms.append(form)
             self.inputs.append(inputs)
-            self.sources.append(_tasks_among(inputs) if inputs else ())
+            is_one_task = len(inputs) == 1 and inputs[0] >= 0
+            self.sources.append(inputs if is_one_task or not inputs else _tasks_among(inputs))
         self._compiler.finish()
 
     def __len__(self) -> int:

@@ -9,11 +9,11 @@ from collections.abc import Collection, Hashable
 from starling._blocks.graph.preserved_inputs import call_preserves_inputs
 from starling._blocks.graph.program_layers import ProgramLayer
 from starling._blocks.program import Program, run_program
-from starling._dask_compat.flat_tasks import FlatTask, Kind, flatten_task
+from starling._dask_compat.flat_tasks import FlatTask, Kind
 from starling._dask_compat.foreign_sources import is_foreign_source
 from starling._dask_compat.graphs import TASK_CLASSES, Alias
 from starling._dask_compat.joins import UNEXAMINED, Facts
-from starling._dask_compat.lazy_tasks import LayerTask, LazyTask
+from starling._dask_compat.lazy_tasks import LayerTask, flatten_node
 from starling._graph.graph import Key, TaskGraph, layer_of
 from starling._graph.step_facts import StepFacts
 
@@ -37,7 +37,7 @@ class Tasks:
         node = self.graph.nodes.get(key)
         if not isinstance(node, TASK_CLASSES) or node.block_fusion:
             return UNEXAMINED
-        task = flatten_task(node.expand() if isinstance(node, LazyTask) else node)
+        task = flatten_node(node)
         if task is None:
             return UNEXAMINED
         self.flattened[key] = task

@@ -18,10 +18,10 @@ from typing import Any, Final, NamedTuple
 from dask.array.chunk import getitem
 
 from starling._dask_compat.exchange import bundle_of, writes_of
-from starling._dask_compat.flat_tasks import Kind, flatten_task
+from starling._dask_compat.flat_tasks import Kind
 from starling._dask_compat.fused_tasks import last_step, without_last_step
 from starling._dask_compat.graphs import TASK_CLASSES, Alias, GraphNode, Task, TaskRef, dependents_of
-from starling._dask_compat.lazy_tasks import LazyTask
+from starling._dask_compat.lazy_tasks import ChainTask, LazyTask, flatten_node
 from starling._declines import note_decline
 from starling._graph.culling import needed_nodes
 from starling._graph.fusion import fusible_keys
@@ -112,7 +112,7 @@ class _Rewriter:
             note_decline("each read of a rechunk would map nearly all pages of a source")
             return
         nbytes = {write: rechunk.item_bytes * math.prod(_shape_of(own)) for write, own in boxes.items()}
-        sources = {write: without_last_step(self._task(write)) for write in boxes}
+        sources = {write: without_last_step(self.nodes[write]) for write in boxes}
         views = self._choose_views(sources, sum(nbytes.values()))
         if sum(nbytes.values()) < _SOURCE_BYTES_MIN * len({view.base for view in views.values()}):
             note_decline("the sources of a rechunk are too small to be mapped")
@@ -125,11 +125,8 @@ class _Rewriter:
         self._graph.whole_outputs.update(view.base for view in views.values())
         for read, bundles in reads.items():
             cuts = [_cut_task(bundle, exchange, views, boxes) for bundle, exchange in bundles.items()]
-            self.nodes[read] = Task.fuse(*cuts, self._task(read), key=read)
-
-    def _task(self, key: Key) -> GraphNode:
-        node = self.nodes[key]
-        return node.expand() if isinstance(node, LazyTask) else node
+            node = self.nodes[read]
+            self.nodes[read] = Task.fuse(*cuts, node.expand() if isinstance(node, LazyTask) else node, key=read)
 
     def _find_boxes(self, exchanges: Sequence[_Exchange]) -> dict[Key, Mapping[int, Box]] | None:
         """The pieces of each write, by their parts. `None` if some are not needed, which an exchange would drop."""
@@ -138,7 +135,7 @@ class _Rewriter:
             for write in exchange.writes:
                 if write not in self._fusible or write in self._graph.outputs:
                     return None
-                step = last_step(self._task(write))
+                step = last_step(self.nodes[write])
                 if not isinstance(step, Task) or step.func is not write_block:
                     return None
                 axes, block = step.args
@@ -175,7 +172,7 @@ class _Rewriter:
             view = _View(self._graph.resolve(earlier.base), earlier.indexes + view.indexes)
             if view.base not in self._fusible:
                 break
-            node = self._task(view.base)
+            node = self.nodes[view.base]
         return view
 
     def _can_read_whole(
@@ -196,7 +193,11 @@ class _Rewriter:
 
 def _as_view(node: GraphNode) -> _View | None:
     """If the task only slices its input, or passes it on."""
-    task = flatten_task(node) if len(node.dependencies) == 1 else None
+    if len(node.dependencies) != 1:
+        return None
+    if type(node) is ChainTask:
+        return _chain_as_view(node)
+    task = flatten_node(node)
     if task is None:
         return None
     indexes: list[Any] = []
@@ -211,6 +212,17 @@ def _as_view(node: GraphNode) -> _View | None:
         indexes.insert(0, task.literals[index[1]])
         kind, number = block
     return _View(task.inputs[0], tuple(indexes)) if kind == Kind.INPUT and all(map(_is_basic, indexes)) else None
+
+
+def _chain_as_view(chain: ChainTask) -> _View | None:
+    indexes: tuple[Any, ...] = ()
+    for task in chain.tasks:
+        view = _as_view(task)
+        if view is None:
+            return None
+        indexes += view.indexes
+    (base,) = chain.dependencies
+    return _View(base, indexes)
 
 
 def _is_basic(index: object) -> bool:
