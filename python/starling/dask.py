@@ -210,7 +210,8 @@ def _submit_for_futures(
     may_join: bool,
 ) -> dict[Any, Future]:
     """If it `may_join` partitions, the last task of a large result follows once their size is known."""
-    is_guarded = may_join and not options.get("actors") and can_defer(client)
+    # `actors` may be a collection, which has no truth value.
+    is_guarded = may_join and options.get("actors") is None and can_defer(client)
     large = _find_large_results(client, lowered, notice) if is_guarded else {}
     if large:
         existing = client._session.find_all(large)
