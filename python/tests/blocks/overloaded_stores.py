@@ -91,6 +91,17 @@ def attempts(store, method="GET"):
     return collections.Counter(request.path for request in store.requests if request.method == method)
 
 
+def repeat_until_requests_overlap(store, check):
+    """On a busy machine, computing outlasts the reads, and so none overlap. A slower store makes up for that."""
+    for latency_seconds in 0.05, 0.2, 0.6:
+        store.latency_seconds = latency_seconds
+        store.requests.clear()
+        check()
+        if max(numbers_in_flight(store)) > 1:
+            return
+    pytest.fail("no requests have overlapped")
+
+
 def limit_requests(store, most, refusal):
     store.intercept = lambda request: request.in_flight > most and refusal
 
@@ -133,10 +144,8 @@ def parquet_files(store):
 @pytest.mark.parametrize("job", [geotiffs, netcdf_file, parquet_files])
 def test_each_format_is_read_from_a_server_for_one_request_at_a_time(store, job, refusal):
     result = job(store)
-    store.requests.clear()
     limit_requests(store, 1, refusal)
-    np.testing.assert_array_equal(np.ravel(result.compute()), VALUES.ravel())
-    assert max(numbers_in_flight(store)) > 1
+    repeat_until_requests_overlap(store, lambda: np.testing.assert_array_equal(np.ravel(result.compute()), VALUES.flat))
 
 
 def test_a_job_finishes_on_a_server_that_refuses_further_connections(store):
@@ -172,7 +181,7 @@ def test_a_read_that_times_out_beside_surplus_is_repeated_at_dasks_number(store)
 
     store.intercept = hold
     try:
-        check_sum(array)
+        repeat_until_requests_overlap(store, lambda: check_sum(array))
     finally:
         released.set()
     assert attempts(store)[held[0]] > 1
