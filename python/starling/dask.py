@@ -25,7 +25,7 @@ from starling._core.lazy_exports import lazy_exports
 from starling._core.scopes import Scope
 from starling._core.task import Task
 from starling._dask_compat import graphs
-from starling._dask_compat.array_layers import find_arrays, find_arrays_of
+from starling._dask_compat.array_layers import find_arrays, merge_layers
 from starling._dask_hooks.memory_stores import refuse_postponed_writes
 from starling._diagnostics import versions
 from starling._frames import hooks as frame_hooks
@@ -188,15 +188,21 @@ def _submit_together(
     Returns `(position, equivalent collection, futures by key)` for each. The futures are for its final result if
     `finalize`, and otherwise for its partitions.
     """
+    from starling._graph import error_notes
+
     positions = [position for position, value in enumerate(values) if is_dask_collection(value)]
-    notice = PlanningNotice(find_arrays_of(values[position] for position in positions))
+    layers = merge_layers(values[position] for position in positions)
+    notice = PlanningNotice(find_arrays(layers))
     settings = _read_settings(client)
     with paused_gc(), notice.watch():
         chosen = [values[position] for position in positions]
         has_retries = _lowers_for_retries(client, options)
         lowered, collections = _passes.lower_collections(chosen, optimize_graph, finalize, settings, has_retries)
     futures = _submit_for_futures(client, lowered, options, notice, settings, may_join=finalize)
-    set_results(client._session, [future._task for future in futures.values()])
+    tasks = [future._task for future in futures.values()]
+    set_results(client._session, tasks)
+    with paused_gc():
+        error_notes.keep_outline(client._session, tasks, layers, lowered)
     copies = ({key: Future(futures[key]._task, client, futures[key].key) for key in keys} for keys in lowered.keys)
     return list(zip(positions, collections, copies, strict=True))
 
@@ -309,6 +315,11 @@ def _submit_lowered(
             futures = submit_graph(stage, target, _RUNNERS, _passes.GRAPH_PASSES, settings)
         if stage.existing:
             note_inputs(stage.existing.values())
+        if any(task.origins for task in stage.existing.values()):
+            from starling._graph import error_notes
+
+            results = [future._task for future in futures.values()]
+            error_notes.inherit_outlines(client._session, results, stage.existing.values())
         # The next stage or a query takes these tasks over, so they are out of reach if the computation fails.
         if (stage is not tasks or staging is Staging.NONE) and client._session.scopes.is_blocking():
             client._session.finishing.mark([it._task for it in futures.values() if it._task.owner is not None])

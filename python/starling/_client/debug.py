@@ -21,7 +21,10 @@ def debug_last_failure(client: Client, force: bool) -> Any:
     """Takes the failure whose exception the program has got last."""
     last = client._session.last_failure
     if last is None:
-        raise ValueError("no task has failed: call client.debug() after the computation that has raised an error")
+        raise ValueError(
+            "no task has failed with an error that this program has got: call client.debug() after the call that has "
+            "raised, or pass it the future or the persisted collection"
+        )
     if not isinstance(last, RaisedFailure):
         return _debug_graph(client, last, force)
     if (task := last.task()) is None or task.failure is None:
@@ -36,7 +39,7 @@ def debug_task(task: Task, force: bool) -> Any:
         raise ValueError(_KILLED)
     if not force and task._session.has_futures_of_writes:
         raise ValueError(f"a write of this client may be among the task's inputs, and run again: {_FORCE}")
-    print(_NOTICE.format(key=task.key), file=sys.stderr)
+    print(_NOTICE.format(key=task.failure.cause_key or task.key), file=sys.stderr)
     return recreation.run_locally(task, of_cause=True)
 
 

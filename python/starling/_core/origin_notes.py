@@ -5,23 +5,34 @@ from __future__ import annotations
 import os
 import traceback
 import types
-from typing import Any, Final
+from collections.abc import Callable, Sequence
+from typing import Any, Final, TypeAlias
 
 from starling._protocol import exception_pickles, tracebacks
 from starling._protocol.urls import without_credentials
+from starling.errors import KilledWorker, ProcessEnded
 
 _STANDARD_LIBRARY: Final = os.path.dirname(os.__file__) + os.sep
 _PACKAGE_FOLDERS: Final = ("/site-packages/", "/dist-packages/")
 
+Origins: TypeAlias = Callable[[Any, types.CodeType | None], str | None]
+"""Takes the key of a failed task and the user's function in it. Describes its data, if the task is of one graph."""
 
-def add_note(error: BaseException, key: Any, place: str | None = None) -> None:
-    """`place` describes the data, and replaces the key in an earlier note."""
+
+def add_note(error: BaseException, key: Any, graphs: Sequence[Origins], replaced: str | None = None) -> str | None:
+    """Returns the note, if there is one. It takes the place of `replaced`. Later graphs are asked first."""
     code = users_code(error)
+    places = (describe(key, code) for describe in reversed(graphs))
+    place = next(filter(None, places), None)
+    # Only the key of a block or a partition says more than the traceback, and `KilledWorker` names its task.
+    if place is None and (not isinstance(key, tuple) or isinstance(error, (KilledWorker, ProcessEnded))):
+        return None
     start = f"Raised in {code.co_name}, " if code else "Raised "
-    default = start + describe_task(key)
-    others = [note for note in exception_pickles.notes_of(error) if note != default]
+    note = start + (place or describe_task(key))
+    others = [other for other in exception_pickles.notes_of(error) if other not in (note, replaced)]
     # The class may be frozen.
-    object.__setattr__(error, "__notes__", [*others, start + place if place else default])
+    object.__setattr__(error, "__notes__", [*others, note])
+    return note
 
 
 def describe_task(key: Any) -> str:

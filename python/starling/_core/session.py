@@ -143,6 +143,7 @@ class Session(Channel):
             placeholder.code, placeholder._has_stale_completion = task.code, task._has_stale_completion
             if hasattr(task, "sources"):
                 placeholder.sources = task.sources
+            placeholder.origins = task.origins + placeholder.origins
             self.finishing.renew_mark(placeholder)
             placeholder._callbacks = [*(placeholder._callbacks or ()), *(task._callbacks or ())]
             return () if task.status == PENDING else placeholder._set_done(task.status, task._value, task.failure)

@@ -39,6 +39,8 @@ class RaisedFailure(NamedTuple):
     """That of the task or step that has failed first, if it is known."""
     has_killed_process: bool
     error_id: int
+    note: str | None
+    """The exception's note on its origin."""
 
 
 class Failure:
@@ -69,18 +71,26 @@ class Failure:
     def has_killed_process(self) -> bool:
         return self.reason in (errors.WORKERS_LOST, errors.PROCESS_ENDED)
 
+    @property
+    def cause_key(self) -> Any:
+        """That of the task or step that has failed first, if it is known."""
+        return error_format.key_of(self.pickled) if self.key is None else self.key
+
     def exception(self) -> BaseException:
         """A new exception object each time, since raising one changes it."""
         uncut = self.load_uncut() if self.load_uncut else None
         error = error_format.unpack(self.reason, self.text, self.pickled, uncut_records=uncut)
         if self.load_uncut and uncut is None:
             exception_pickles.add_note(error, _UNCUT_IS_LOST)
-        task_key = error_format.key_of(self.pickled) if self.key is None else self.key
-        # Only the key of a block or a partition says more than the traceback.
-        if self.pickled and isinstance(task_key, tuple):
-            origin_notes.add_note(error, task_key)
-        if self.task is not None and (task := self.task()) is not None:
-            task._session.last_failure = RaisedFailure(self.task, task_key, self.has_killed_process, id(error))
+        task_key = self.cause_key
+        task = None if self.task is None else self.task()
+        origins = () if task is None else task.origins
+        note = None
+        if origins or isinstance(task_key, tuple):
+            note = origin_notes.add_note(error, task_key, origins)
+        if task is not None:
+            raised = RaisedFailure(weakref.ref(task), task_key, self.has_killed_process, id(error), note)
+            task._session.last_failure = raised
         if self.key is not None and isinstance(error, errors.KilledWorker):
             error.task = self.key
         return error
@@ -105,6 +115,7 @@ class Task:
         "is_named",
         "key",
         "number",
+        "origins",
         "owner",
         "serial",
         "sources",
@@ -126,6 +137,8 @@ class Task:
     def __init__(self, session: Session, number: int, key: Any) -> None:
         self.computations: tuple[LiveComputation, ...] = ()
         """While it is pending: those that have returned a future of it."""
+        self.origins: tuple[origin_notes.Origins, ...] = ()
+        """Until it has finished: describe the tasks of the graphs whose failures it would get."""
         self._session = session
         self.number = number
         """The number under which the cluster knows the task."""
@@ -233,7 +246,9 @@ class Task:
             computation.note_settled(self.serial, status, failure)
         self.computations = ()
         self.status, self._value, self.failure = status, value, failure
-        if failure is not None:
+        if failure is None:
+            self.origins = ()
+        else:
             self._session.failures += 1
             while self._session._failure_waiters:
                 self._session._failure_waiters.pop().set()

@@ -34,7 +34,8 @@ class ArrayLayer(NamedTuple):
         return [math.ceil(length / chunk) if chunk > 0 and length > 0 else 1 for length, chunk in axes]
 
 
-def find_arrays_of(collections: Iterable[Any]) -> dict[Hashable, ArrayLayer]:
+def merge_layers(collections: Iterable[Any]) -> HighLevelGraph:
+    """The graph of those collections that have layers."""
     layers: dict[Any, Any] = {}
     dependencies: dict[Any, Any] = {}
     for collection in collections:
@@ -43,7 +44,7 @@ def find_arrays_of(collections: Iterable[Any]) -> dict[Hashable, ArrayLayer]:
         if isinstance(graph, HighLevelGraph):
             layers.update(graph.layers)
             dependencies.update(graph.dependencies)
-    return find_arrays(HighLevelGraph(layers, dependencies))
+    return HighLevelGraph(layers, dependencies)
 
 
 def find_arrays(graph: Any) -> dict[Hashable, ArrayLayer]:

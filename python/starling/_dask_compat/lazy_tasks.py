@@ -10,7 +10,7 @@ import copy
 import functools
 import operator
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from numbers import Integral
 from typing import Any, Final, NamedTuple, Protocol
 
@@ -93,10 +93,7 @@ class ChainTask(LazyTask):
 
     def fused_key(self) -> Any:
         """The key that Dask gives to the fused task."""
-        if type(self.key) is not tuple:
-            return default_fused_keys_renamer([task.key for task in self.tasks]) or self.key
-        name = _fused_name(tuple([task.key[:1] if type(task.key) is tuple else task.key for task in self.tasks]))
-        return name + self.key[1:] if name else self.key
+        return fused_key_of(self.key, [task.key for task in self.tasks])
 
     def merges_slices(self) -> bool:
         """True if Dask may merge its tasks, so that it reads only the needed part of a file."""
@@ -129,6 +126,14 @@ class ChainTask(LazyTask):
         graph = {self.key: Task.fuse(*tasks, key=self.fused_key())}
         fused: GraphNode = sys.modules["dask.array.optimization"]._optimize_slices(graph)[self.key]
         return fused
+
+
+def fused_key_of(key: Any, steps: Sequence[Any]) -> Any:
+    """The key that Dask gives to a chain of tasks with these keys, which ends with `key`."""
+    if type(key) is not tuple:
+        return default_fused_keys_renamer(list(steps)) or key
+    name = _fused_name(tuple([step[:1] if type(step) is tuple else step for step in steps]))
+    return name + key[1:] if name else key
 
 
 def flatten_node(node: GraphNode) -> FlatTask | None:

@@ -3,17 +3,25 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import math
-from typing import Any
+import types
+import weakref
+from collections.abc import Iterable
+from typing import Any, Final
 
 from starling._core import origin_notes
 from starling._core.session import Session
-from starling._core.task import RaisedFailure
+from starling._core.task import FINISHED, RaisedFailure, Task
 from starling._dask_compat import task_origins
-from starling._dask_compat.graphs import Lowered
+from starling._dask_compat.graphs import Graph, Lowered
+from starling._dask_compat.task_origins import GraphOutline
 from starling._graph.failed_graph import FailedGraph
 from starling._protocol.error_format import CONTROL_ESCAPES
 from starling._protocol.urls import without_credentials
+
+_GRAPHS_MAX: Final = 16
+"""For each future. In a loop, each `persist` may take the unfinished result of the one before."""
 
 
 def record_failure(session: Session, error: BaseException, expression: Any, lowered: Lowered) -> None:
@@ -23,22 +31,69 @@ def record_failure(session: Session, error: BaseException, expression: Any, lowe
     if not isinstance(failure, RaisedFailure) or failure.error_id != id(error) or failure.key is None:
         return
     if (key := task_origins.find_key(lowered.graph, failure.key)) is None:
+        # The computation's own tasks end with it, but the user may keep the future that has failed.
+        if (failed := _find_failed_input(session, lowered.graph, failure.key)) is not None:
+            session.last_failure = failure._replace(task=weakref.ref(failed))
         return
     session.last_failure = FailedGraph(lowered.graph, key, failure.has_killed_process)
-    data = path = None
     # A graph of an unknown form must cost only these details, and never replace the user's exception.
     with contextlib.suppress(Exception):
-        data = _describe_data(error, expression, lowered, key)
-        path = task_origins.find_file(lowered.graph, key)
-    if data or path:
-        source = f", from {_without_secrets(path).translate(CONTROL_ESCAPES)}" if path else ""
-        origin_notes.add_note(error, failure.key, (data or origin_notes.describe_task(failure.key)) + source)
+        describe = functools.partial(_describe, GraphOutline(lowered.graph, expression, lowered.expression))
+        origin_notes.add_note(error, failure.key, [describe], replaced=failure.note)
 
 
-def _describe_data(error: BaseException, expression: Any, lowered: Lowered, key: Any) -> str | None:
-    if (partition := task_origins.find_partition(lowered.expression, key)) is not None:
+def keep_outline(session: Session, tasks: list[Task], layers: Any, lowered: Lowered) -> None:
+    """For the results of a graph that does not block. Their exceptions come when the graph is long gone."""
+    if all(task.status == FINISHED for task in tasks):
+        return
+    # A graph of an unknown form must cost only the details of a note.
+    with contextlib.suppress(Exception):
+        outline = GraphOutline(lowered.graph, layers, lowered.expression)
+        _add_origins(session, tasks, (functools.partial(_describe, outline),))
+
+
+def inherit_outlines(session: Session, tasks: Iterable[Task], inputs: Iterable[Task]) -> None:
+    """The tasks get the failures of these inputs, whose futures the user may drop meanwhile."""
+    inherited: dict[origin_notes.Origins, None] = {}
+    for origins in dict.fromkeys([task.origins for task in inputs]):
+        inherited.update(dict.fromkeys(origins))
+    _add_origins(session, tasks, tuple(inherited))
+
+
+def _add_origins(session: Session, tasks: Iterable[Task], added: tuple[origin_notes.Origins, ...]) -> None:
+    # Most tasks share one tuple.
+    extended = functools.cache(lambda origins: tuple(dict.fromkeys(origins + added))[-_GRAPHS_MAX:])
+    with session._lock:
+        for task in tasks:
+            if task.status != FINISHED:
+                task.origins = extended(task.origins)
+
+
+def _find_failed_input(session: Session, graph: Graph, task_key: Any) -> Task | None:
+    """One of the graph's futures that has the failure of this task."""
+    keys = set(graph).union(*[getattr(node, "dependencies", ()) for node in graph.values()])
+    for task in session.find_all(keys).values():
+        if task.failure is not None and task.failure.cause_key == task_key:
+            return task
+    return None
+
+
+def _describe(outline: GraphOutline, task_key: Any, code: types.CodeType | None) -> str | None:
+    data = path = None
+    # A key of an unknown form must never replace the user's exception.
+    with contextlib.suppress(Exception):
+        if (key := outline.find_key(task_key)) is not None:
+            data = _describe_data(outline, key, code)
+            path = outline.find_file(key)
+    if not path:
+        return data
+    return f"{data or origin_notes.describe_task(task_key)}, from {_without_secrets(path).translate(CONTROL_ESCAPES)}"
+
+
+def _describe_data(outline: GraphOutline, key: Any, code: types.CodeType | None) -> str | None:
+    if (partition := outline.find_partition(key)) is not None:
         return f"on partition {partition}"
-    block = task_origins.find_block(expression, lowered.graph[key], origin_notes.users_code(error))
+    block = outline.find_block(key, code)
     if block is None:
         return None
     if not block.chunks:

@@ -6,7 +6,7 @@ import gc
 import os
 import traceback
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +18,7 @@ import pandas as pd
 import pytest
 import xarray as xr
 
-from starling import Client, ProcessEnded, wait
+from starling import Client, ProcessEnded, get_client, wait
 from starling._graph.error_notes import _without_secrets
 
 
@@ -39,10 +39,20 @@ def readings(blocks: int = 10) -> da.Array:
     return da.arange(100 * blocks, chunks=100).map_blocks(calibrate, dtype=int)
 
 
-def note_of(collection: Any) -> str:
+def note_of_call(call: Callable[[], object]) -> str:
     with pytest.raises(ValueError, match="bad reading") as raised:
-        collection.compute()
+        call()
     (note,) = raised.value.__notes__
+    return note
+
+
+def note_of(collection: Any) -> str:
+    """It is the same for a future, for a persisted collection, and for `compute`, which fails last."""
+    client = get_client()
+    of_future = note_of_call(lambda: client.compute(collection).result())
+    of_persisted = note_of_call(lambda: collection.persist().compute())
+    note = note_of_call(collection.compute)
+    assert of_future == of_persisted == note
     return note
 
 
@@ -122,11 +132,53 @@ def test_a_url_loses_its_secrets(path: str, shown: str) -> None:
     assert _without_secrets(path) == shown
 
 
-def test_a_future_of_a_collection_names_its_task(client: Client) -> None:
+def test_a_persisted_collection_leads_to_its_block(client: Client) -> None:
     persisted = readings().persist()
     wait(persisted)
-    assert note_of(persisted.sum()).startswith("Raised in calibrate, by the task (")
+    assert note_of_call(client.futures_of(persisted)[7].result) == "Raised in calibrate, on block (7,) = [700:800]"
+    assert note_of(persisted[::-1].sum()) == "Raised in calibrate, on block (7,) = [700:800]"
+    gc.collect()
+    # Another test of this client has had futures of a write.
+    assert debugged_variables(client, force=True)["first"] == 700
     assert debugged_variables(client, persisted, force=True)["first"] == 700
+
+
+def test_the_note_outlives_the_persisted_collection_that_has_failed() -> None:
+    persisted = readings(1200).persist()
+    for _ in range(3):
+        persisted = (persisted[600:900] + 1 if len(persisted) > 300 else persisted + 1).persist()
+    gc.collect()
+    assert note_of_call(persisted.compute) == "Raised in calibrate, on block (7,) = [700:800]"
+
+
+def test_the_futures_of_a_failed_graph_keep_no_input_alive(client: Client) -> None:
+    class Offset:
+        def __call__(self, block: Any, other: Any, table: Any) -> Any:
+            return calibrate(block + other)
+
+    persisted, zeros, table, function = da.arange(1000, chunks=100).persist(), np.zeros(1000), np.ones(10), Offset()
+    inputs = [weakref.ref(each) for each in (client.futures_of(persisted)[7]._task, zeros, table, function)]
+    other = da.from_array(zeros, chunks=100, name=False)
+    failed = da.map_blocks(function, persisted, other, table=table, dtype=float).persist()
+    wait(failed)
+    del persisted, zeros, table, function, other
+    gc.collect()
+    assert [reference() for reference in inputs] == [None] * 4
+    assert note_of_call(failed.compute) == "Raised in __call__, on block (7,) = [700:800]"
+
+
+def test_a_finished_graph_leaves_no_outline(client: Client) -> None:
+    persisted = (readings(7) + 1).persist()
+    wait(persisted)
+    assert {future._task.origins for future in client.futures_of(persisted)} == {()}
+
+
+def test_a_chain_of_futures_keeps_a_bounded_number_of_outlines(client: Client) -> None:
+    persisted = readings()[700:800]
+    for _ in range(20):
+        persisted = (persisted + 1).persist()
+    (future,) = client.futures_of(persisted)
+    assert len(future._task.origins) == 16
 
 
 @pytest.mark.slow

@@ -7,12 +7,12 @@ import dask.array as da
 import pytest
 
 from starling import Client
-from starling._dask_compat.array_layers import find_arrays_of
+from starling._dask_compat.array_layers import find_arrays
 from starling._graph import planning_notice
 
 
 def advice_for(array: da.Array) -> str:
-    return planning_notice.advise_chunks(find_arrays_of([array]).values())
+    return planning_notice.advise_chunks(find_arrays(array.dask).values())
 
 
 def test_the_advice_is_a_multiple_of_the_chunks_of_the_input() -> None:
