@@ -67,7 +67,9 @@ def measure(names: list[str], package: Path) -> dict[str, Counts]:
     program = os.environ["STARLING_PROGRAM"]
     if not os.path.isfile(program):
         raise RunFailed(f"{program} does not exist: build it, or set STARLING_PROGRAM")
-    measured, unreached = {}, set(PROBES)
+    measured = {}
+    # An earlier package may lack the functions that are only excluded.
+    unreached = {name for name, probe in PROBES.items() if probe.metric or package == ROOT / "python"}
     # Pickles contain the paths of data and source files, so these have the same length everywhere.
     with tempfile.TemporaryDirectory(prefix="starling-counts-", dir="/tmp", ignore_cleanup_errors=True) as path:
         folder = Path(path)

@@ -33,6 +33,8 @@ PROBES = {
     "Task.__del__": Probe("starling", None),
     "Channel.wait_for": Probe("starling", None),
     "Connection.send": Probe("starling", None),
+    # After a computation of over a second, it imports the modules that draw.
+    "Bar.close": Probe("starling", None),
 }
 # Their calls depend on the state of .pyc files, and on the depth of paths. The bodies of imported modules do count.
 UNCOUNTED_FILES = ("<frozen importlib", "<frozen zipimport", "<frozen posixpath", "<frozen genericpath")
