@@ -168,6 +168,8 @@ def _spoil(value):
         return type(value)(map(_spoil, value))
     if isinstance(value, dict):
         return type(value)({name: _spoil(item) for name, item in value.items()})
+    if isinstance(value, np.random.SeedSequence):
+        return value.spawn(1)[0]
     is_block = isinstance(value, np.ndarray) and (value.ndim > 1 or value.size > 50)
     if not is_block:
         return value

@@ -4,7 +4,7 @@
 //! A pass walks over its arrays in tiles that fit the L1 cache. Arithmetic calls NumPy's own inner loops on each tile,
 //! so every result keeps NumPy's bits. This crate adds what lies around them: strided loads and stores, casts,
 //! selection, and the folds. A result does not depend on the vector instructions of the machine. Ranks, scans and
-//! the positions of extremes need whole series, and have kernels of their own.
+//! the positions of extremes need whole series, and have kernels of their own. So do random blocks.
 //!
 //! `build.rs` compiles these sources into [`SHARED_LIBRARY`]. The node sends that to its Python processes, where
 //! `python/starling/_blocks/engine/` loads it, and encodes the passes.
@@ -17,6 +17,8 @@ mod float_flags;
 mod loops;
 #[cfg(all(is_supported, any(is_shared_library, test)))]
 mod pass;
+#[cfg(all(is_supported, any(is_shared_library, test)))]
+mod random;
 #[cfg(all(is_supported, any(is_shared_library, test)))]
 mod series;
 #[cfg(all(is_supported, any(is_shared_library, test)))]

@@ -143,8 +143,6 @@ for _name in "broadcast_to", "expand_dims", "reshape", "squeeze":
 # The functions that create blocks.
 pure("dask.array.chunk", "arange")
 pure("dask.array.chunk", "linspace")
-pure("dask.array.random", "_apply_random", role=Role.GENERATES_BLOCK)
-pure("dask.array.random", "_apply_random_func", role=Role.GENERATES_BLOCK)
 pure("dask.array.wrap", "_broadcast_trick_inner", role=Role.KEEPS_SIZE)
 for _name in "empty_like", "full_like", "ones_like", "zeros_like":
     pure("numpy", _name)
