@@ -11,6 +11,7 @@ import itertools
 import math
 import sys
 from collections.abc import Collection
+from numbers import Integral
 from typing import Any, Final
 
 from dask import config, get_annotations
@@ -25,6 +26,7 @@ from starling._dask_compat.flat_tasks import Pattern
 from starling._dask_compat.joins import UNEXAMINED, Join, may_join
 from starling._dask_compat.lazy_tasks import BlockwiseLayer, ChainTask, LayerTask, ReductionLayer
 from starling._dask_compat.lowered import INLINE_BYTES_MAX, Laziness, largest_block_bytes
+from starling._dask_compat.overlap_layers import OverlapLayer, as_overlap_layer
 from starling._declines import note_decline
 from starling._protocol import call_format, wire
 
@@ -48,7 +50,7 @@ def lower_lazily(expression: Any, laziness: Laziness) -> dict[Any, GraphNode] | 
     is_array = arrays is not None and optimizer is arrays.optimize
     is_large = len(layers) >= _BLOCKS_MIN or any(map(_is_large, layers))
     may_be_smaller = is_array and laziness is Laziness.LARGE_OR_FAST_BLOCKS
-    if not is_large and not (may_be_smaller and _has_fast_blocks(expression, layers)):
+    if not is_large and not (may_be_smaller and (_has_large_overlap(layers) or _has_fast_blocks(expression, layers))):
         return None
     if is_array and not (hasattr(arrays, "GETTERS") and hasattr(arrays, "_optimize_slices")):
         note_decline("Dask's optimizer of arrays has changed")
@@ -80,6 +82,12 @@ def _layers_of(expression: Any) -> Collection[Any]:
     return expression.layers.values() if isinstance(expression, HighLevelGraph) else ()
 
 
+def _has_large_overlap(layers: Collection[Any]) -> bool:
+    """Dask builds a task for each halo of each block, whichever are needed."""
+    overlaps = filter(None, map(as_overlap_layer, layers))
+    return any(overlap.count_pieces() >= _BLOCKS_MIN for overlap in overlaps)
+
+
 def _has_fast_blocks(expression: Any, layers: Collection[Any]) -> bool:
     task_count = 0
     for layer in layers:
@@ -104,22 +112,30 @@ class _Layers:
     def __init__(self, graph: HighLevelGraph) -> None:
         self._materialized: dict[Any, Any] = {}
         self._blockwise: dict[Any, Any] = {}
+        self._overlaps: dict[Any, OverlapLayer] = {}
         self._reductions: dict[Any, ReductionLayer] = {}
         self._patterns_by_nesting: dict[tuple[int, ...], Pattern | None] = {}
         self._literals: dict[Any, DataNode | None] = {}
         for layer in graph.layers.values():
             if type(layer) is Blockwise and not layer.output_blocks:
                 self._blockwise[layer.output] = layer
+            elif type(layer) is MaterializedLayer:
+                self._materialized.update(layer.mapping)
+            elif (overlap := as_overlap_layer(layer)) is not None:
+                self._overlaps[overlap.name] = overlap
             else:
-                self._materialized.update(layer.mapping if type(layer) is MaterializedLayer else layer)
+                self._materialized.update(layer)
 
     def __contains__(self, key: Any) -> bool:
-        return key in self._materialized or self._blockwise_of(key) is not None
+        return key in self._materialized or self._blockwise_of(key) is not None or self._add_overlap(key)
 
     def node(self, key: Any) -> GraphNode | None:
         """`None` for a key that the graph does not define, such as that of a future."""
         if key not in self._materialized:
-            return None if (layer := self._blockwise_of(key)) is None else layer.task(key)
+            if (layer := self._blockwise_of(key)) is not None:
+                return layer.task(key)
+            if not self._add_overlap(key):
+                return None
         value = self._materialized[key]
         if type(value) is tuple:
             if (task := self._reduction_task(key, value) or self._selection_task(key, value)) is not None:
@@ -136,7 +152,15 @@ class _Layers:
             return None
         if type(layer) is Blockwise:
             layer = self._blockwise[key[0]] = BlockwiseLayer(layer, self._inline)
-        return layer if layer.has_block(key) else None
+        return layer if _is_block(key, layer.shape) else None
+
+    def _add_overlap(self, key: Any) -> bool:
+        """Materializes a block of an overlap with its halos, which nothing else reads. False for any other key."""
+        if type(key) is not tuple or not key or (layer := self._overlaps.get(key[0])) is None:
+            return False
+        if is_block := _is_block(key, layer.shape):
+            self._materialized.update(layer.build_tasks(key))
+        return is_block
 
     def _inline(self, argument: Any) -> Any:
         """Replaces a reference to a small value, such as the source of `from_zarr`, by the value. It is then sent with
@@ -192,6 +216,17 @@ class _Layers:
             layer = self._reductions[form] = ReductionLayer(self._materialized, key, inputs, similar)
             self._patterns_by_nesting[nesting] = layer.pattern
         return LayerTask(key, inputs, layer) if layer.function is task[0] and layer.pattern is not None else None
+
+
+def _is_block(key: tuple[Any, ...], shape: tuple[int, ...]) -> bool:
+    """True if a key with the name of a layer has the index of one of its blocks."""
+    if len(key) != len(shape) + 1:
+        return False
+    for axis, length in enumerate(shape, 1):
+        index = key[axis]
+        if (type(index) is not int and not isinstance(key[axis], Integral)) or not 0 <= index < length:
+            return False
+    return True
 
 
 def _is_small(value: Any) -> bool:

@@ -196,7 +196,8 @@ class BlockwiseLayer:
 
     def __init__(self, layer: Any, inline: Callable[[Any], Any]) -> None:
         """`inline` may replace an argument that all blocks share by an equivalent one."""
-        self._shape = tuple(layer.dims[axis] for axis in layer.output_indices)
+        self.shape = tuple(layer.dims[axis] for axis in layer.output_indices)
+        """The number of blocks along each axis."""
         self._layer = copy.copy(layer)
         vars(self._layer).pop("_cached_dict", None)
         self._layer.indices = tuple((inline(it) if axes is None else it, axes) for it, axes in layer.indices)
@@ -209,7 +210,7 @@ class BlockwiseLayer:
             self._find_pattern()
 
     def _find_pattern(self) -> None:
-        layer, axes = copy.copy(self._layer), tuple(map(_Axis, range(len(self._shape))))
+        layer, axes = copy.copy(self._layer), tuple(map(_Axis, range(len(self.shape))))
         layer.io_deps = {name: _VariableSource(functools.partial(_Variable, it)) for name, it in layer.io_deps.items()}
         layer.output_blocks, key = {axes}, (layer.output, *axes)
         try:
@@ -233,22 +234,12 @@ class BlockwiseLayer:
         def position(item: Any) -> int:
             if type(item) is _Axis:
                 return 1 + item.number
-            return 1 + len(self._shape) + constants.setdefault(item, len(constants))
+            return 1 + len(self.shape) + constants.setdefault(item, len(constants))
 
         if type(symbolic) is not tuple or _Axis not in map(type, symbolic):
             return operator.itemgetter(position(symbolic))
         first, *others = map(position, symbolic)
         return operator.itemgetter(first, *others) if others else operator.itemgetter(slice(first, first + 1))
-
-    def has_block(self, key: tuple[Any, ...]) -> bool:
-        """True if a key with the name of this layer has the index of one of its blocks."""
-        if len(key) != len(self._shape) + 1:
-            return False
-        for axis, length in enumerate(self._shape, 1):
-            index = key[axis]
-            if (type(index) is not int and not isinstance(key[axis], Integral)) or not 0 <= index < length:
-                return False
-        return True
 
     def task(self, key: tuple[Any, ...]) -> GraphNode:
         if self.pattern is None:
@@ -270,7 +261,7 @@ class BlockwiseLayer:
     def unique_variables(self) -> set[int]:
         """The indices of the pattern's literals that are other slices for each block."""
         assert self.pattern is not None
-        long_axes = {axis for axis, length in enumerate(self._shape) if length > 1}
+        long_axes = {axis for axis, length in enumerate(self.shape) if length > 1}
         unique = set()
         for at, literal in enumerate(self.pattern.example.literals):
             if _is_slices(literal) and long_axes <= {item.number for item in literal.index if type(item) is _Axis}:

@@ -26,7 +26,8 @@ class Laziness(enum.Enum):
     LARGE = enum.auto()
     """For a journal. A lazy task has another fingerprint than Dask's, so this choice must be that of all releases."""
     LARGE_OR_FAST_BLOCKS = enum.auto()
-    """Also the smaller graphs of arrays whose tasks the passes of fast blocks would take apart again."""
+    """Also the smaller graphs of arrays whose tasks the passes of fast blocks would take apart again, or
+    that have many halos."""
 
 
 class Lowered(NamedTuple):
