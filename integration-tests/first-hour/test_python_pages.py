@@ -21,7 +21,7 @@ Id,PostTypeId,Body,CreationDate,Score,Tags
 1,1,Why?,2020-01-02 10:00,7,<rust>
 2,2,Because.,2020-01-02 11:00,3,
 """
-DEMO, TEST, *OWN_DEMOS, PIP_INSTALL, ACTIVATE_DEMO = README["Try it"].commands()
+DEMO, TEST, ACTIVATE_DEMO, *OWN_DEMOS, PIP_INSTALL = README["Try it"].commands()
 DEMOS = [DEMO, *OWN_DEMOS]
 
 
