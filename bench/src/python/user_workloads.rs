@@ -9,7 +9,7 @@ use crate::report::{BenchReport, STARLING};
 pub(super) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchReport) -> anyhow::Result<()> {
     let mut systems = vec![STARLING, "starling-off"];
     if peers.contains(&PeerSystem::Dask) {
-        systems.push(PeerSystem::Dask.name());
+        systems.extend([PeerSystem::Dask.name(), "threads"]);
     }
     let options = [
         format!("--systems={}", systems.join(",")),

@@ -22,7 +22,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any
 
-from workloads import Context, Group
+from workloads import SAMPLE_SIZE, Context, Group
 
 
 class RunFailed(Exception):
@@ -80,8 +80,9 @@ def warm_up(group: Group, context: Context) -> None:
     if not group.has_archive:
         import_workloads("frames" if group.has_frames else group.module).warm_up(context)
         return
+    sample = replace(context, size=SAMPLE_SIZE, data=context.data / "sample")
     for function in group.functions:
-        find_workload(group, function)(replace(context, data=context.data / "sample", output=Path.cwd() / function))
+        find_workload(group, function)(replace(sample, output=Path.cwd() / function))
 
 
 def start_cluster(setup: Setup, cleanup: ExitStack) -> Context:

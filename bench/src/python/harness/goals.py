@@ -38,6 +38,8 @@ GOALS = (
     Goal("notebooks", "threads", each_min=1),
     Goal("tutorials", "dask", mean_min=3.3, each_min=1.3),
     Goal("tutorials", "threads", each_min=1),
+    Goal("classics", "dask", mean_min=2.7, each_min=1.3),
+    Goal("classics", "threads", each_min=0.9),
     Goal("futures-pipeline", "dask", each_min=1),
     Goal("mixed", "starling-off", each_min=1 / 1.1),
     Goal("", "baseline", each_min=1, is_memory=True),
@@ -49,9 +51,8 @@ def format_goals(results: Iterable[Result]) -> str:
     latest = {(result.case, result.system): result for result in results}
     other_systems = dict.fromkeys(system for _, system in latest if system != "starling")
     with_goal = {(goal.prefix, goal.other) for goal in GOALS}
-    unbounded_goals = [
-        Goal(group.name, other) for group in GROUPS for other in other_systems if (group.name, other) not in with_goal
-    ]
+    names = dict.fromkeys(group.name for group in GROUPS)
+    unbounded_goals = [Goal(name, other) for name in names for other in other_systems if (name, other) not in with_goal]
     header = ["workloads", "ratio", "cases", "geometric mean", "lowest", "goal", "met"]
     rows = [header, ["---"] * len(header), *(judge_goal(goal, latest) for goal in (*GOALS, *unbounded_goals))]
     return "\n".join(f"| {' | '.join(row)} |" for row in rows if row)

@@ -13,6 +13,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+# The size of the samples on which the groups with `has_archive` run first.
+SAMPLE_SIZE = 0.002
+
 
 @dataclass(frozen=True)
 class Context:
@@ -112,6 +115,41 @@ GROUPS = (
         ),
         has_archive=True,
     ),
+    Group(
+        "analyses",
+        "analyses",
+        (
+            "taxi_tips",
+            "fill_gaps",
+            "fleet_usage",
+            "air_quality",
+            "segments",
+            "growing_season",
+            "heat_content",
+            "bias_correction",
+            "marine_heatwaves",
+            "flood_extent",
+        ),
+        has_archive=True,
+    ),
+    Group(
+        "classics",
+        "classics",
+        (
+            "dot_product",
+            "overlap_sample",
+            "swap_axes",
+            "anom_mean",
+            "monthly_means",
+            "column_chain",
+            "join_big",
+            "hive_first",
+            "csv_basic",
+            "frame_in_memory",
+        ),
+        has_archive=True,
+    ),
+    Group("classics", "classics", ("vorticity", "spilling"), has_archive=True, memory_limit=500_000_000),
     Group("futures", "futures", ("roundtrip", "noops", "shared_inputs", "pipeline", "uneven", "straggler")),
     Group("low-memory", "arrays", ("large_anom_mean",), memory_limit=400_000_000),
 )

@@ -1,4 +1,4 @@
-"""Generated data in the layouts of published data sets, for the groups `notebooks` and `tutorials`."""
+"""Generated data in the layouts of published data sets, for the groups that have `has_archive`."""
 
 from __future__ import annotations
 
@@ -9,6 +9,10 @@ from pathlib import Path
 
 import numpy as np
 import pandas as pd
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.csv
+import pyarrow.parquet as pq
 import rasterio
 import xarray as xr
 import zarr
@@ -142,6 +146,59 @@ def write_orders(size: float, target: Path) -> None:
                 print(json.dumps({"customer": customer, "city": f"city {customer % 70}", "items": items}), file=file)
 
 
+def write_trips(size: float, target: Path) -> None:
+    """One CSV file of taxi trips a month. One column has gaps, and one is mostly empty."""
+    random = np.random.default_rng(1)
+    rows = scale(250_000, size, 1000)
+    for month in pd.date_range("2019", periods=scale(8, size, 2), freq="MS"):
+        pickup = month + pd.to_timedelta(random.integers(0, 28 * 86_400, rows), "s")
+        miles = random.exponential(3, rows).round(2)
+        trips = {
+            "customer": random.integers(0, rows // 5, rows),
+            "pickup": pickup.as_unit("s"),
+            "dropoff": (pickup + pd.to_timedelta(random.integers(30, 3600, rows), "s")).as_unit("s"),
+            "passengers": pa.array(random.zipf(3, rows) % 7, mask=random.random(rows) < 0.03),
+            "miles": miles,
+            "payment": pa.array(["card", "cash", "voucher"]).take(random.choice(3, rows, p=[0.7, 0.25, 0.05])),
+            "fare": (2.51 + 2.5 * miles).round(2),
+            "tip": random.exponential(2, rows).round(2),
+            "toll": pa.array(np.full(rows, 6.12), mask=random.random(rows) < 0.9),
+        }
+        pyarrow.csv.write_csv(pa.table(trips), target / f"{month:%Y-%m}.csv")
+
+
+def write_sensors(size: float, target: Path) -> None:
+    """A reading of each station every ten minutes, in one compressed CSV file for each 30 days."""
+    random = np.random.default_rng(2)
+    stations = [f"station-{number:03}" for number in range(scale(60, size, 8))]
+    for start in pd.date_range("2024", periods=scale(6, size, 2), freq="30D"):
+        times = pd.date_range(start, periods=30 * 144, freq="10min", unit="s").repeat(len(stations))
+        readings = {
+            "time": times,
+            "station": stations * (30 * 144),
+            "particles": random.lognormal(3, 1, len(times)).round(1),
+            "temperature": random.normal(12, 8, len(times)).round(1),
+        }
+        with gzip.open(target / f"{start:%Y-%m-%d}.csv.gz", "wb", compresslevel=1) as file:
+            pyarrow.csv.write_csv(pa.table(readings), file)
+
+
+def write_speed_tests(size: float, target: Path) -> None:
+    """The speeds of connections by tile of a map, in one folder of Parquet for each quarter."""
+    random = np.random.default_rng(3)
+    rows = scale(400_000, size, 1000)
+    for quarter in pd.period_range("2021", periods=scale(6, size, 2), freq="Q"):
+        corners = [pa.array(random.uniform(-90, 90, rows)).cast("string") for _ in range(4)]
+        tiles = {
+            "outline": pc.binary_join_element_wise(*corners, *corners, " "),
+            "kilobits": random.integers(100, 900_000, rows),
+            "milliseconds": random.integers(1, 300, rows),
+        }
+        folder = target / f"year={quarter.year}" / f"quarter={quarter.quarter}"
+        folder.mkdir(parents=True)
+        pq.write_table(pa.table(tiles), folder / "tiles.parquet")
+
+
 WRITERS: Mapping[str, Callable[[float, Path], None]] = {
     "reanalysis": write_reanalysis,
     "models": write_models,
@@ -152,4 +209,7 @@ WRITERS: Mapping[str, Callable[[float, Path], None]] = {
     "movie.zarr": write_movie,
     "flights": write_flights,
     "web-orders": write_orders,
+    "taxi-trips": write_trips,
+    "sensors": write_sensors,
+    "speed-tests": write_speed_tests,
 }

@@ -18,6 +18,8 @@ import pyarrow as pa
 import pyarrow.csv
 import pyarrow.parquet as pq
 
+from . import SAMPLE_SIZE
+
 # The number of files of each table of TPC-H, up to scale factor 1. Above it, tables of several files get more.
 TABLE_FILES = {
     "region": 1,
@@ -30,7 +32,6 @@ TABLE_FILES = {
     "lineitem": 12,
 }
 ROW_GROUP_ROWS = 125_000
-SAMPLE_SIZE = 0.002
 
 
 def make_data(folder: Path, size: float, has_fields: bool = False) -> None:
