@@ -93,6 +93,7 @@ def explain(*collections: Any) -> str:
     """
     from dask.base import is_dask_collection
 
+    from starling._dask_compat.expression_arrays import is_expression_array
     from starling._settings.native import Mode, read_settings
 
     if read_settings().mode is Mode.OFF:
@@ -100,7 +101,8 @@ def explain(*collections: Any) -> str:
     frames = []
     others = []
     for collection in collections:
-        if type(collection).__module__.startswith("dask.dataframe") or hasattr(type(collection), "expr"):
+        is_frame = type(collection).__module__.startswith("dask.dataframe") or hasattr(type(collection), "expr")
+        if is_frame and not is_expression_array(collection):
             frames.append(collection)
         elif is_dask_collection(collection):
             others.append(collection)
@@ -130,7 +132,7 @@ def _explain_frames(frames: list[Any]) -> str:
 def _explain_blocks(collections: list[Any]) -> str:
     """A delayed call may take arrays, as that of `to_zarr(compute=False)` does."""
     are_bags = all(type(collection).__module__.startswith("dask.bag") for collection in collections)
-    if are_bags or "dask.array" not in sys.modules:
+    if are_bags or sys.modules.keys().isdisjoint(("dask.array", "dask_array")):
         return "Python: everything\n  reason: only data frames and arrays have native steps"
     from starling._blocks.explain import report
 

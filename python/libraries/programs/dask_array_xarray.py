@@ -1,9 +1,11 @@
-"""dask-array as xarray's chunk manager: reductions, both methods of rechunking, persist and Zarr."""
+"""dask-array as xarray's chunk manager: reductions, both methods of rechunking, persist, Zarr and `explain`."""
 
 import dask_array.xarray
 import numpy as np
 import xarray as xr
 from dask.distributed import Client
+
+import starling
 
 if __name__ == "__main__":
     dask_array.xarray.register()
@@ -18,3 +20,7 @@ if __name__ == "__main__":
         assert float(client.compute(ds.v.sum()).result()) == values.sum()
         ds.to_zarr("out.zarr", consolidated=False)
         assert np.array_equal(xr.open_zarr("out.zarr", consolidated=False).v, values)
+        large = xr.DataArray(np.ones((1000, 500)), dims=("t", "x")).chunk(t=500)
+        for mean in (large**2).mean("t"), (large.data**2).mean(0):
+            assert "arrays of dask-array" in starling.explain(mean)
+            assert np.array_equal(mean.compute(), np.ones(500))

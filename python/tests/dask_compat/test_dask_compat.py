@@ -404,6 +404,18 @@ def test_array_expressions_cause_no_warning() -> None:
     assert "VersionMismatchWarning" not in completed.stderr
 
 
+@pytest.mark.slow
+def test_explain_says_that_array_expressions_have_no_fast_blocks() -> None:
+    script = "import starling, dask.array as da; print(starling.explain((da.ones((1000, 500), chunks=500) + 1).sum()))"
+    environment = {**os.environ, "DASK_ARRAY__QUERY_PLANNING": "True"}
+    command = [sys.executable, "-c", script]
+    completed = subprocess.run(command, cwd=PACKAGE.parent, env=environment, capture_output=True, text=True, check=True)
+    assert completed.stdout.splitlines() == [
+        "Python: everything",
+        "  reason: arrays of dask-array and of Dask's array.query-planning have no fast blocks",
+    ]
+
+
 @pytest.mark.full_program
 def test_the_engine_stays_on_if_its_own_import_loads_dask_dataframe() -> None:
     script = """

@@ -6,7 +6,7 @@ import operator
 import warnings
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Final
 
 import numpy as np
 from dask.core import flatten
@@ -20,14 +20,19 @@ from starling._blocks.graph.ordering import order_region
 from starling._blocks.graph.planning import FusionPlan, plan_fusion
 from starling._dask_compat import graphs
 from starling._dask_compat.exchange import collect_cuts, select_bundle
+from starling._dask_compat.expression_arrays import has_expression_array
 from starling._dask_compat.lowered import unwrap_copy
 from starling._graph.culling import needed_nodes
 from starling._graph.fusion import is_fusion_active
 from starling._graph.graph import Key, TaskGraph
 
+_EXPRESSION_ARRAYS: Final = "arrays of dask-array and of Dask's array.query-planning have no fast blocks"
+
 
 def explain(collections: Sequence[Any]) -> str:
     lowered, _ = graphs.lower_collections(list(collections), optimize_graph=True, finalize=False)
+    if not lowered.block_bytes and has_expression_array(lowered.expression):
+        return f"Python: everything\n  reason: {_EXPRESSION_ARRAYS}"
     graph = TaskGraph(lowered.graph, dict.fromkeys(flatten([lowered.keys])), block_bytes=lowered.block_bytes)
     graph.nodes = needed_nodes(graph)
     graph.outputs = set(map(graph.resolve, graph.wanted))
