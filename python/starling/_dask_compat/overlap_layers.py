@@ -39,10 +39,10 @@ class OverlapLayer:
 
 def as_overlap_layer(layer: Any) -> OverlapLayer | None:
     """`None` for any other layer, and for one that Dask must expand."""
-    layer_class = getattr(sys.modules.get("dask.layers"), "ArrayOverlapLayer", None)
+    layer_class: Any = getattr(sys.modules.get("dask.layers"), "ArrayOverlapLayer", None)
     if type(layer) is not layer_class or layer.is_materialized():
         return None
-    if not _builds_the_tasks_of_dask(layer_class):
+    if not _builds_the_tasks_of_dask():
         note_decline("Dask's layer of map_overlap has changed")
         return None
     return OverlapLayer(layer) if layer.chunks and _are_plain(layer.axes.values()) else None
@@ -54,12 +54,13 @@ def _are_plain(depths: Collection[Any]) -> bool:
 
 
 @functools.cache
-def _builds_the_tasks_of_dask(layer_class: Any) -> bool:
+def _builds_the_tasks_of_dask() -> bool:
     """Compares a layer that has inner and outer blocks, and depths of each kind."""
     shape = 3, 2, 2, 1
     depths = {0: 1, 1: (0, 2), 2: 0, 3: 1}
     try:
         chunks = tuple((2,) * count for count in shape)
+        layer_class = sys.modules["dask.layers"].ArrayOverlapLayer
         layer = layer_class(name="source", axes=depths, chunks=chunks, numblocks=shape, token="token")
         own, tasks = OverlapLayer(layer), {}
         for index in itertools.product(*map(range, shape)):

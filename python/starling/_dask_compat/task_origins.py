@@ -223,11 +223,12 @@ def _is_future(graph: Graph, key: Any) -> bool:
     return not isinstance(node, GraphNode) or (isinstance(node, Alias) and node.target == key)
 
 
-def _kind_of_call(key: Any, node: Any) -> Hashable:
+def _kind_of_call(key: Hashable, node: Any) -> Hashable:
     """For a task that belongs to no array or frame. Each delayed call has a name of its own."""
     if type(node) is Task:
         return id(node.func), *map(type, node.args)
-    return type(node.value) if type(node) is DataNode and type(node.value) in (int, float, str) else key
+    is_plain_value = type(node) is DataNode and type(node.value) in (int, float, str)
+    return () if is_plain_value else key
 
 
 def _layers_of(expression: Any) -> dict[Any, Any]:
