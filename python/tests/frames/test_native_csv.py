@@ -1,8 +1,10 @@
 """`read_csv` with the engine gives the rows, partitions and errors of Dask's own tasks."""
 
+import bz2
 import gzip
 import io
 import logging
+import lzma
 import pickle
 import warnings
 import zipfile
@@ -79,6 +81,59 @@ def test_the_engine_reads_plain_files_with_options(tmp_path):
     groups = rows[rows.flag].groupby(["k", "word"], dropna=False).agg({"n": "max", "x": "min", "time": "max"})
     assert_as_dask(groups)
     assert "rows.csv" in starling.explain(groups)
+
+
+GZIP = gzip.compress(PLAIN.encode())
+MORE_GZIP = gzip.compress(b"5,y,7\n")
+
+
+def zipped(text):
+    with zipfile.ZipFile(archive := io.BytesIO(), "w") as file:
+        file.writestr("rows.csv", text)
+    return archive.getvalue()
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "options", "is_by_engine"),
+    [
+        ("rows.csv.gz", GZIP, {}, True),
+        ("rows.CSV.GZ", GZIP, {"compression": "gzip"}, True),
+        ("rows.csv.gz", GZIP, {"blocksize": 50}, True),
+        ("members.csv.gz", GZIP + gzip.compress(b"") + bytes(9) + MORE_GZIP + bytes(9), {}, True),
+        ("split.csv.gz", gzip.compress(b"a,b") + gzip.compress(PLAIN[3:].encode()), {}, True),
+        ("rows.csv", GZIP, {"compression": "gzip"}, False),
+        ("rows.csv.gz", PLAIN.encode(), {"compression": None}, False),
+        ("rows.csv.bz2", bz2.compress(PLAIN.encode()), {}, False),
+        ("rows.csv.xz", lzma.compress(PLAIN.encode()), {}, False),
+        ("rows.csv.zip", zipped(PLAIN), {}, False),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+@pytest.mark.filterwarnings("ignore:Warning gzip compression")
+def test_the_engine_reads_gzip_and_tasks_other_codecs(tmp_path, name, content, options, is_by_engine):
+    (tmp_path / name).write_bytes(content)
+    sums = dd.read_csv(tmp_path / name, **{"blocksize": None} | options).groupby("b").c.sum()
+    assert_as_dask(sums)
+    assert (name in starling.explain(sums)) == is_by_engine
+
+
+@pytest.mark.parametrize(
+    ("content", "error"),
+    [
+        (GZIP[:-4], EOFError),
+        (GZIP + MORE_GZIP[:12], EOFError),
+        (GZIP[:-8] + bytes(4) + GZIP[-4:], gzip.BadGzipFile),
+        (GZIP + b"more", gzip.BadGzipFile),
+        (PLAIN.encode(), gzip.BadGzipFile),
+    ],
+    ids=["no length", "cut member", "checksum", "trailing text", "plain"],
+)
+def test_damaged_gzip_raises_the_error_of_dask(tmp_path, content, error):
+    (tmp_path / "0.csv.gz").write_bytes(GZIP)
+    (tmp_path / "1.csv.gz").write_bytes(content)
+    with dask.config.set({"starling.native": "on", "starling.native-min-size": 0}), pytest.raises(error):
+        warnings.simplefilter("ignore", starling.NativeWarning)
+        dd.read_csv(tmp_path / "*.gz", blocksize=None).shape[0].compute()
 
 
 def test_compressed_files_in_a_store_do_not_show_their_options(tmp_path):

@@ -1,5 +1,5 @@
-"""Lets the engine read plain, local CSV itself. That needs no Python, and takes half to all of the time of tasks,
-but gives no blocks.
+"""Lets the engine read local CSV itself, plain or in gzip. That needs no Python, and takes half to all of the time of
+tasks, but gives no blocks.
 
 The engine uses the types that Dask inferred, and fails wherever pandas might read another value. Tasks then take over.
 """
@@ -9,10 +9,13 @@ from __future__ import annotations
 import contextlib
 import csv
 import functools
+import gzip
+import io
 import itertools
 import os
 import re
 import weakref
+import zlib
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -38,6 +41,8 @@ _OPTIONS: Final = {
     *("header", "sep", "delimiter", "dtype", "usecols", "parse_dates"),
     *("na_values", "keep_default_na", "encoding", "engine", "low_memory"),
 }
+_COMPRESSED_EXTENSIONS: Final = (".gz", ".bz2", ".xz", ".zst")
+"""The engine decompresses the files with these extensions, in any case, and no others."""
 _SAMPLE_ROWS: Final = 20
 _ISO_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d([ T]\d\d:\d\d:\d\d(\.\d+)?)?")
 _LITERALS: Final = ("true", "TRUE", "false", "FALSE", "Inf", "INF", "infinity", "Infinity", "INFINITY")
@@ -50,7 +55,7 @@ _refused: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 def add_shortcut(translate: Translator, read: CsvRead, frame: Frame, labels: Sequence[Any]) -> None:
     """Offers the engine's reader for those columns of the scan that it supports, if it supports the files."""
     with contextlib.suppress(Decline):
-        paths, delimiter, nulls = _require_plain_files(read), _require_delimiter(read), _require_nulls(read)
+        paths, delimiter, nulls = _require_local_files(read), _require_delimiter(read), _require_nulls(read)
         _require_same_files(translate, read)
         names = _require_names(read.header, delimiter)
         # With one column, a line of spaces is blank for pandas, and a value for the engine.
@@ -68,10 +73,11 @@ def add_shortcut(translate: Translator, read: CsvRead, frame: Frame, labels: Seq
         translate.ctes.add_shortcut(frame.relation, values, table, functools.partial(_refused.add, read.function))
 
 
-def _require_plain_files(read: CsvRead) -> list[str]:
+def _require_local_files(read: CsvRead) -> list[str]:
     options, files = read.options, [block.file for block in read.blocks if block.is_first]
     require(read.function not in _refused and read.has_all_blocks, "CSV that the engine has refused, or a part of it")
-    require(all(type(it.fs) is LocalFileSystem and not it.compression for it in files), "compressed or remote CSV")
+    require(all(type(it.fs) is LocalFileSystem for it in files), "remote CSV")
+    require(all(_has_same_codec(it.path, it.compression) for it in files), "CSV with this compression")
     require(
         options.keys() <= _OPTIONS
         and read.reader in (pd.read_csv, pd.read_table)
@@ -84,6 +90,17 @@ def _require_plain_files(read: CsvRead) -> list[str]:
     paths = [file.path for file in files]
     require(len(set(paths)) == len(paths), "a file that is listed twice")
     return paths
+
+
+def _has_same_codec(path: str, compression: str | None) -> bool:
+    """True if the engine, which goes by the name, reads the text that Dask reads with this `compression`.
+
+    Python's readers of xz and zstd stop at padding or at an empty frame, where the engine goes on. With bzip2, nearly all
+    time is spent in the codec.
+    """
+    if compression is None:
+        return not path.lower().endswith(_COMPRESSED_EXTENSIONS)
+    return compression == "gzip" and path.lower().endswith(".gz")
 
 
 def _require_delimiter(read: CsvRead) -> str:
@@ -111,9 +128,9 @@ def _require_nulls(read: CsvRead) -> list[str]:
 def _first_rows(path: str, delimiter: str, width: int) -> list[list[str]]:
     """They show how the file spells its values, so that the engine does not start on what it would refuse at once."""
     try:
-        with open(path, encoding="utf-8", newline="") as file:
+        with io.TextIOWrapper(_open_text(path), encoding="utf-8", newline="") as file:
             rows = list(filter(None, itertools.islice(csv.reader(file, delimiter=delimiter), 1, _SAMPLE_ROWS)))
-    except (OSError, UnicodeError, csv.Error):
+    except (OSError, EOFError, zlib.error, UnicodeError, csv.Error):
         raise Decline("a file that the client cannot read") from None
     require(all(len(row) == width for row in rows), "irregular CSV")
     return rows
@@ -166,13 +183,21 @@ def _find_problem(files: Sequence[tuple[str, int | None]], header: bytes) -> str
     """Checks files, each with its size at the call of `read_csv`. Returns a reason to decline, or an empty string."""
     try:
         for path, nbytes in files:
-            with open(path, "rb", buffering=0) as file:
+            with _open_text(path) as file:
                 # Dask's tasks would read the old byte ranges, and the engine the whole file.
                 if nbytes is not None and os.fstat(file.fileno()).st_size != nbytes:
                     return "a file that has changed since read_csv"
                 # pandas matches columns by name, and the engine by position.
                 if file.read(len(header)) != header:
                     return "CSV files with different headers"
+    except (gzip.BadGzipFile, EOFError, zlib.error):
+        return "a file that is not valid gzip"
     except OSError:
         return None
     return ""
+
+
+@PortableFunction
+def _open_text(path: str) -> Any:
+    """The bytes that the engine would parse."""
+    return gzip.open(path) if path.lower().endswith(".gz") else open(path, "rb")  # noqa: SIM115
