@@ -30,6 +30,10 @@ from starling._shuffle.inlining import inline_reads
 from starling._shuffle.p2p import check_disk_shuffles
 
 
+def feed_reads(lowered: Lowered) -> Graph:
+    return frame_hooks.feed_reads(lowered)
+
+
 def narrow_reads(lowered: Lowered) -> Graph:
     if sys.modules.get("dask.dataframe") is None or not frame_hooks.narrows_reads():
         return lowered.graph
@@ -86,7 +90,7 @@ def mark_partitions(graph: TaskGraph, target: Target) -> None:
         bag_partitions.mark_partitions(graph, target)
 
 
-LOWERING_PASSES: Final[tuple[LoweringPass, ...]] = (narrow_reads, hash_directly)
+LOWERING_PASSES: Final[tuple[LoweringPass, ...]] = (feed_reads, narrow_reads, hash_directly)
 """They follow `LAZY_LOWERING`, and precede the fingerprints of a journal. All are optional."""
 GRAPH_PASSES: Final = (
     Pass(look_up_futures),

@@ -136,7 +136,7 @@ def persist(client: Client, collections: Any, optimize_graph: bool = True, **opt
         return persist(client, [collections], optimize_graph, **options)[0]
     with Scope(client._session), frame_hooks.rewritten(client, list(collections), options, is_persisted=True) as values:
         for position, collection, futures in _submit_together(client, values, optimize_graph, options, finalize=False):
-            values[position] = _rebuild(collection, futures)
+            values[position] = frame_hooks.with_partition_count(_rebuild(collection, futures), len(futures))
     return values
 
 

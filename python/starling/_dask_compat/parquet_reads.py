@@ -5,12 +5,37 @@ The functions raise `InternalsChanged` for an unknown structure.
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from starling._dask_compat.expressions import selected_partitions
+from starling._dask_compat.expressions import import_private, selected_partitions
 from starling._dask_compat.frames import _reading
 from starling._protocol.portable_functions import PortableFunction
+
+_Reader: Final = import_private("dask.dataframe.io.parquet.core", "ParquetFunctionWrapper")
+
+
+def is_parquet_function(function: Any) -> bool:
+    """True for the function of the tasks of a `ReadParquetFSSpec`."""
+    return type(function) is _Reader
+
+
+def path_of_part(part: Any) -> str | None:
+    """None unless the argument of that function names one file."""
+    with _reading("the plan of read_parquet"):
+        path = part["piece"][0] if type(part) is dict else None
+    return path if type(path) is str else None
+
+
+@PortableFunction
+def read_from(filesystem: Any, reader: Any, part: Any) -> Any:
+    """`reader(part)` with the files of another file system."""
+    reader = copy.copy(reader)
+    if "fs" not in vars(reader):
+        raise AttributeError("the reader has no file system")
+    reader.fs = filesystem
+    return reader(part)
 
 
 def fsspec_reader(read: Any, columns: list[str]) -> Any:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import importlib
 import itertools
 import warnings
@@ -11,6 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import dask
+import dask.core
 
 from starling import _fallbacks
 from starling._computations.entry_points import earlier_stage
@@ -30,13 +32,14 @@ from starling._frames.explain.explanation import describe
 from starling._frames.explain.summary import summarize
 from starling._frames.expressions import Expr, in_one_partition, is_expr, operation_of, walk, without_gathering
 from starling._frames.plan.costs import CostModel
+from starling._frames.plan.feeding import may_feed, may_feed_filters
 from starling._frames.plan.nodes import Plan, PlanRequest
 from starling._frames.plan.outcomes import Done, TasksReason, UseTasks
 from starling._frames.run.execution import run_once
 from starling._frames.run.finishing import Remainder
 from starling._frames.run.handover import is_in_client, local_result
 from starling._frames.run.loop import logger, make_plan, run_loop
-from starling._frames.settings import engine_status
+from starling._frames.settings import engine_status, has_journal
 from starling._frames.tasks.file_inspection import FileInspector
 from starling._frames.write.writing import ReadError
 from starling._graph.deferred_tasks import can_defer
@@ -45,6 +48,7 @@ from starling._settings.native import Mode, Settings, read_settings
 from starling.errors import NativeError, NativeWarning
 
 if TYPE_CHECKING:
+    from starling._frames.run.fed_reads import ReadFeeder
     from starling.client import Client
 
 outcomes: Final[Counter[str]] = Counter()
@@ -71,7 +75,7 @@ def compute(
     written_frames = [expr.frame for expr in walk(roots) if operation_of(expr) == "ToParquet"]
     if settings.mode is Mode.COMPARE and written_frames:
         rewrite(client, list(map(new_collection, written_frames)), options, is_persisted=True)
-    costs, is_optimistic = CostModel(settings.nbytes_min), settings.mode is Mode.ON
+    costs, is_optimistic = _cost_model(roots), settings.mode is Mode.ON
     request = PlanRequest(roots, costs, is_result=True, is_optimistic=is_optimistic, inspector=FileInspector(client))
     results = []
     for plan in _split_writes(request, options):
@@ -101,7 +105,7 @@ def rewrite(client: Client, collections: list[Any], options: Mapping[str, Any], 
         roots = list(map(in_one_partition, roots))
     request = PlanRequest(
         roots,
-        CostModel(settings.nbytes_min),
+        _cost_model(roots),
         is_result=is_deferred and [operation_of(root) for root in roots] == ["ToParquet"],
         is_persisted=is_persisted,
         may_wait=not is_default,
@@ -120,6 +124,52 @@ def rewrite(client: Client, collections: list[Any], options: Mapping[str, Any], 
             _compare_partitions(client, remainder, roots)
         results += map(new_collection, remainder if is_persisted else without_gathering(remainder))
     return results
+
+
+def prepare_csv_write(client: Client, frame: Any) -> Any:
+    """Runs the native fragments of a frame that `to_csv` will write, and returns an equivalent collection.
+
+    They have ended when this returns, and call no function of the user. So a failure repeats no write and no call.
+    """
+    # `require` does not concern `to_csv`, which released programs call whatever their frames are.
+    settings, roots = read_settings()._replace(mode=Mode.ON), [frame.expr]
+    inspector = FileInspector(client)
+    request = PlanRequest(roots, _cost_model(roots), is_persisted=True, may_wait=False, inspector=inspector)
+    remainder = _run(client, Plan.empty(request), settings, {})
+    return frame if remainder is None else new_collection(remainder[0])
+
+
+def make_feeder(client: Client, roots: list[Expr], options: Mapping[str, Any]) -> ReadFeeder | None:
+    """For a blocking computation. None unless it has CSV that the engine may read for its tasks."""
+    settings = read_settings()
+    if settings.mode is Mode.COMPARE or engine_status() or client._session.no_sql_reason or _find_obstacle(options):
+        return None
+    with _fallbacks.optional("the engine's reads for tasks"):
+        if any(operation_of(expr) == "FromMapProjectable" for expr in walk(roots)) and may_feed(roots):
+            from starling._frames.run.fed_reads import ReadFeeder
+
+            return ReadFeeder(client, CostModel(settings.nbytes_min))
+    return None
+
+
+def optimize_for_tasks(roots: list[Expr]) -> tuple[Expr, list[Any]]:
+    """What `dask.compute` gives to a scheduler, except that a `head` may read less."""
+    from starling._dask_compat.lowering import optimize_results
+
+    graph, keys = optimize_results(roots)
+    settings = read_settings()
+    has_head = any(operation_of(root) == "Head" for root in roots)
+    if has_head and settings.mode is Mode.ON and not engine_status() and not has_journal():
+        with _fallbacks.optional("the short reads of head"):
+            from starling._frames.head_reads import shorten_reads
+
+            shortened = shorten_reads(graph, settings.nbytes_min)
+            return shortened, list(dask.core.flatten(shortened.__dask_keys__()))
+    return graph, keys
+
+
+def _cost_model(roots: list[Expr]) -> CostModel:
+    return CostModel(read_settings().nbytes_min, functools.cache(functools.partial(may_feed_filters, roots)))
 
 
 def _is_unavailable(client: Client, roots: list[Expr]) -> bool:
@@ -163,9 +213,9 @@ def explain(collections: list[Any], client: Client | None) -> str:
         raise TypeError("explain takes frames, series and scalars of dask.dataframe, or else arrays and xarray objects")
     try:
         with contextlib.nullcontext() if client else self_checks.assuming_wrappers():
-            roots, costs = [item.expr for item in collections], CostModel(read_settings().nbytes_min)
+            roots = [item.expr for item in collections]
             inspector = FileInspector(None if client is None or client.asynchronous else client)
-            return describe(make_plan(PlanRequest(roots, costs, is_result=True, inspector=inspector)))
+            return describe(make_plan(PlanRequest(roots, _cost_model(roots), is_result=True, inspector=inspector)))
     except InternalsChanged as change:
         return f"Python: everything\n  reason: {change}"
 

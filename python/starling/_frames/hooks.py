@@ -26,12 +26,16 @@ from starling._dask_compat.sort_samples import SampleSeed, keep_divisions
 from starling._dask_hooks.scheduler import client_of, is_starling
 
 if TYPE_CHECKING:
+    from starling._dask_compat.graphs import Graph, Lowered
     from starling._dask_compat.meta_cache import MetaCache
+    from starling._frames.run.fed_reads import ReadFeeder
     from starling.client import Client
 
 _metas: Final[ContextVar[MetaCache | None]] = ContextVar("metas", default=None)
 """Set inside a computation that is already planned, so that nested ones, such as a sort's sampling, are not
 intercepted."""
+_feeder: Final[ContextVar[ReadFeeder | None]] = ContextVar("feeder", default=None)
+"""Set inside a blocking computation whose tasks may take their CSV from the engine."""
 _TASK_HOOKS: Final = (
     ("lower_reduction", "task_faults.lower_numbered_keys"),
     ("lower_reduction", "task_order.lower_reduction"),
@@ -97,6 +101,7 @@ def _attach(_: types.ModuleType) -> None:
     patching.attach("get_scheduler", _record_choice)
     patching.attach("optimize", _optimize_later)
     patching.attach("frame_persist", _persist)
+    patching.attach("frame_to_csv", _to_csv)
     for key, wrapper in _TASK_HOOKS:
         patching.attach_while(_adjusts_tasks, key, f"_frames.{wrapper}")
     patching.modify("quantile_seed", _attach_seed)
@@ -195,20 +200,36 @@ class Unoptimized:
         return []
 
     def compute(self, client: Client, sync: bool, options: Mapping[str, Any]) -> Any:
-        from starling._dask_compat.lowering import optimize_results
         from starling._frames import compute
 
         def compute_with_tasks(roots: list[Any]) -> Any:
             # Dask's optimizer computes the samples of sorts.
             with earlier_stage():
-                graph, keys = optimize_results(roots)
+                graph, keys = compute.optimize_for_tasks(roots)
             return client.get(graph, keys, sync=sync, **options)
 
         with _mark_planned(self.roots):
             if not sync:
                 return compute_with_tasks(self.roots)
             run = functools.partial(compute.compute, client, self.roots, options, compute_with_tasks)
-            return client._journal().compute_frames(self.roots, run)
+            with _feeding(compute.make_feeder(client, self.roots, options)):
+                return client._journal().compute_frames(self.roots, run)
+
+
+@contextlib.contextmanager
+def _feeding(feeder: ReadFeeder | None) -> Iterator[None]:
+    try:
+        with setting(_feeder, feeder):
+            yield
+    finally:
+        # A traceback would keep the rows on the workers.
+        if feeder is not None:
+            feeder.release()
+
+
+def feed_reads(lowered: Lowered) -> Graph:
+    """A lowering pass."""
+    return lowered.graph if (feeder := _feeder.get()) is None else feeder.feed(lowered)
 
 
 @contextlib.contextmanager
@@ -239,6 +260,39 @@ def _persist(persist: Callable[..., Any], frame: Any, /, *args: Any, **options: 
             return persist(remainder, *args, **options)
 
     return run_computation(client._session, "persist", persist_on_cluster)
+
+
+def with_partition_count(persisted: Any, count: int) -> Any:
+    """Repairs a persisted frame with other divisions than futures. Dask takes the divisions before its last pass of the
+    optimizer, which fuses the files of a read with few columns."""
+    if not isinstance(persisted, frame_class()) or type(persisted.expr).__name__ != "FromGraph":
+        return persisted
+    if persisted.npartitions == count:
+        return persisted
+    from starling._dask_compat.expressions import new_collection
+
+    return new_collection(persisted.expr.substitute_parameters({"divisions": (None,) * (count + 1)}))
+
+
+def _to_csv(to_csv: Callable[..., Any], frame: Any, /, *args: Any, **options: Any) -> Any:
+    """Dask writes CSV by delayed calls, which would hide the frame's expression."""
+    from dask.base import get_scheduler
+
+    client = client_of(get_scheduler()) if open_clients.are_open else None
+    if client is None or client.asynchronous or not _should_intercept([frame]):
+        return to_csv(frame, *args, **options)
+    from starling._frames import compute
+    from starling._frames.run.csv_writes import may_take_rows_from_engine
+
+    if not may_take_rows_from_engine(client, frame, args, options):
+        return to_csv(frame, *args, **options)
+
+    def write() -> Any:
+        feeding = _feeding(compute.make_feeder(client, [frame.expr], {}))
+        with Scope(client._session, is_blocking=True), _mark_planned([frame.expr]), feeding:
+            return to_csv(compute.prepare_csv_write(client, frame), *args, **options)
+
+    return run_computation(client._session, "compute", write, is_blocking=True)
 
 
 def note_files(dsk: Any) -> None:

@@ -1,14 +1,21 @@
-"""Whether the engine works with the installed Dask and pandas."""
+"""Whether the engine works with the installed Dask and pandas, and whether a journal limits its plans."""
 
 from __future__ import annotations
 
 import functools
 from typing import Final
 
+from starling._core import journal_hooks
 from starling._dask_compat.releases import format_version, name_release, version_of
 
 OLDEST_VERSIONS: Final = {"dask": (2025, 4), "pandas": (2, 2)}
 """There is no upper bound: `self_checks` verifies each expression class against the installed release."""
+
+
+def has_journal() -> bool:
+    """A job with a journal keeps the tasks that release 0.3.0 gives it, so that it finds the finished ones after an
+    upgrade."""
+    return journal_hooks.of_program() is not journal_hooks.NO_JOURNAL
 
 
 def find_outdated_package() -> str | None:

@@ -11,6 +11,7 @@ from typing import Any, ClassVar, Final
 
 import numpy as np
 import pandas as pd
+from pandas.api.types import is_object_dtype
 from toolz import compose_left  # type: ignore[import-untyped]
 
 from starling._dask_compat.expressions import (
@@ -27,6 +28,7 @@ from starling._dask_compat.frames import concat_partitions
 from starling._frames.checks.self_checks import find_change, find_signature_change
 from starling._frames.dtypes import INT64, Dtype, has_unknown_categories, index_dtypes, is_narrow_integer, kind_of
 from starling._frames.expressions import Expr, operation_of, options_of, walk
+from starling._frames.settings import has_journal
 from starling._protocol.portable_functions import PortableFunction
 
 _STABLE: Final = {"kind": "stable"}
@@ -56,6 +58,19 @@ class SortGroups(Blockwise):  # type: ignore[misc]
         except TypeError:
             # The keys have mixed types, whatever `meta` says.
             return groups
+
+
+class SortTypedGroups(SortGroups):
+    """For keys that are objects in `meta`. The groups are sorted if pandas has given the keys other dtypes."""
+
+    @staticmethod
+    @PortableFunction
+    def operation(groups: Any, example: Any) -> Any:
+        if example.ndim == 1 and example.name is None:
+            groups = groups.rename(None)
+        if groups.index.nlevels != example.index.nlevels or any(map(is_object_dtype, index_dtypes(groups.index))):
+            return groups
+        return _sort_groups(groups, index_dtypes(example.index))
 
 
 class UnnamedGroups(SortGroups):
@@ -115,7 +130,8 @@ def lower_reduction(lower: Any, expr: Expr) -> Expr:
     if operation_of(expr) in TOP_K_ENDS and is_pandas(expr) and may_adjust(expr, "top-k"):
         return TopK(*expr.operands, "last", TOP_K_ENDS[operation_of(expr)])._lower()
     if _has_sortable_groups(expr) and may_adjust(expr, "sorted groups"):
-        return SortGroups(lower(expr), expr._meta)
+        has_objects = any(map(is_object_dtype, index_dtypes(expr._meta.index)))
+        return (SortTypedGroups if has_objects else SortGroups)(lower(expr), expr._meta)
     lowered = lower(expr)
     is_shuffled = isinstance(expr, GroupByBase) and operation_of(lowered) == "ShuffleReduce"
     if is_shuffled and type(expr._meta) is pd.Series and expr._meta.name is None and may_adjust(expr, "sorted groups"):
@@ -131,10 +147,16 @@ def _has_sortable_groups(expr: Expr) -> bool:
 
 
 def has_sortable_keys(expr: Expr) -> bool:
-    """Tasks know only the `meta` of a grouping, which may have objects for keys that the engine supports."""
+    """True if tasks sort the groups, provided that the engine supports the real dtypes of the keys."""
     index = expr._meta.index
     levels = len(expr.by) + (operation_of(expr) == "groupby.ValueCounts")
-    return index.nlevels == levels and all(kind_of(it) or has_unknown_categories(it) for it in index_dtypes(index))
+    return index.nlevels == levels and all(map(_may_be_supported, index_dtypes(index)))
+
+
+def _may_be_supported(dtype: Dtype) -> bool:
+    if is_object_dtype(dtype):
+        return not has_journal()
+    return bool(kind_of(dtype)) or has_unknown_categories(dtype)
 
 
 def lower_sort(lower: Any, sort: Expr) -> Expr:

@@ -67,11 +67,15 @@ def validate(graph: TaskGraph, given_nodes: Graph) -> None:
 
 
 def validate_lowering(name: str, before: Graph, after: Graph) -> None:
-    """Raises `InvalidGraphError` unless a lowering pass has kept all keys and dependencies."""
+    """Raises `InvalidGraphError` unless a lowering pass has kept all keys and dependencies. It may add those on
+    futures."""
     if after.keys() != before.keys():
         raise InvalidGraphError(f"the pass {name} has added or removed keys")
     for key, node in after.items():
-        if node is not before[key] and set(node.dependencies) != set(before[key].dependencies):
+        if node is before[key]:
+            continue
+        old, new = set(before[key].dependencies), set(node.dependencies)
+        if old - new or not before.keys().isdisjoint(new - old):
             raise InvalidGraphError(f"the pass {name} has changed the dependencies of {key!r}")
 
 

@@ -164,6 +164,12 @@ def store_rows(
     return take_partitions(client, query, by, count)
 
 
+def start_store(client: ClientBase, sql: str, tables: Mapping[str, TemporaryTable]) -> Task:
+    """Starts a query that leaves its rows on the workers, for :func:`take_partitions`. The scan of one CSV file keeps
+    its order if it becomes one partition."""
+    return start_query(client._session, {"sql": sql, "is_isolated": True, "destination": "workers"}, tables)
+
+
 def fetch_or_store_rows(client: ClientBase, sql: str, tables: Mapping[str, TemporaryTable]) -> list[Any]:
     """Runs a query, and returns its only partition: a `pyarrow.Table` if it is small, and otherwise a future."""
     query = start_query(client._session, {"sql": sql, "is_isolated": True, "destination": "by_size"}, tables)

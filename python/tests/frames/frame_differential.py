@@ -34,7 +34,15 @@ from dask.dataframe.dask_expr._shuffle import divisions_lru
 from frame_comparison import difference_from_pandas, misalignment, single_precision, strict_difference
 from frame_exemptions import Exemption, applied
 from frame_growth import excess_growth, recorded_statements
-from frame_observations import COMPUTING_LINES, Context, Observation, Observed, choose_observations, compute
+from frame_observations import (
+    COMPUTING_LINES,
+    FED_OBSERVATIONS,
+    Context,
+    Observation,
+    Observed,
+    choose_observations,
+    compute,
+)
 from frame_programs import PANDAS, Generator, Program, evaluate
 from frame_sources import Sources, make_layouts, make_sources
 
@@ -42,11 +50,13 @@ import starling
 from starling._frames import compute as frames_compute
 from starling._frames.compute import outcomes
 from starling._frames.explain.explanation import describe
+from starling._frames.plan import costs
 
 MODES = {
     "require": {"starling.native": "require", "starling.native-min-size": 0},
     "on": {"starling.native": "on", "starling.native-min-size": 0},
     "default": {"starling.native": "on", "starling.native-min-size": "8 MiB"},
+    "fed": {"starling.native": "on", "starling.native-min-size": 1},
 }
 TASKS = {"starling.native": "off", "dataframe.shuffle.method": "tasks"}
 SMALL_SOURCES = [
@@ -59,10 +69,20 @@ SMALL_SOURCES = [
     "staged",
     *["store", "store", "store_hive", "row_groups", "arrow_fs"],
 ]
+FED_SOURCES = [
+    *["files", "pair", "many", "csv", "options0", "options1"] * 2,
+    "file",
+    "typed",
+    "hive",
+    "late",
+    "persisted",
+]
 LARGE_SOURCES = [*["padded"] * 5, "padded_many"]
 FLAGGED = ("WRONG", "SQL GROWS", "SLOW")
 OUTCOMES = [*FLAGGED, "Dask differs", "fell back", "native", "declined", "refused by Dask"]
 """In order of precedence: a program's outcome is the first of these among its observations."""
+FED_SHARE = 0.15
+"""Of the programs, those in the mode `fed`. `--matching "mode fed"` selects them."""
 SEEDS_PER_DATA_SET = 100
 PROGRAM_TIMEOUT_SECONDS = 300
 """Most programs take about a second. Under pytest, its own timeout applies instead."""
@@ -80,6 +100,7 @@ class Trial:
 
     def __init__(self, client: starling.Client, folder: Path, seed: int, program: Program, mode: str) -> None:
         self.client, self.folder, self.seed, self.program = client, folder, seed, program
+        self.mode = mode
         # Only a client reads futures.
         needs_client = any("persist" in line for line in program.lines)
         self.engine = {"scheduler": client, **MODES[mode]}
@@ -102,8 +123,14 @@ class Trial:
             self.values.append(lazy)
         else:
             observations = choose_observations(lazy, random.Random(f"observations {self.seed}"))
+            observations += self.fed_observations(lazy)
             verdicts += [self.check(observation)[0] for observation in observations]
         return min(verdicts, key=lambda verdict: OUTCOMES.index(verdict.outcome))
+
+    def fed_observations(self, lazy: Any) -> list[Observation]:
+        rng = random.Random(f"fed observations {self.seed}")
+        count = 2 if self.mode == "fed" else int(rng.random() < 0.15)
+        return rng.sample(FED_OBSERVATIONS, count) if lazy.ndim else []
 
     def build(self, line: str, frames: dict[str, Any]) -> Any:
         """Evaluates a program line. None if Dask raises."""
@@ -233,6 +260,11 @@ class Trial:
         return has_values == [True, False]
 
 
+def eager_feeding() -> Any:
+    """A context manager in which the engine reads and filters for tasks, however little that saves."""
+    return mock.patch.multiple(costs, _SELECTIVITY_MAX=0.99, _FED_SHARE_MAX=1)
+
+
 def mentions(program: Program, word: str) -> bool:
     return any(re.search(rf"\b{word}\b", line) for line in program.lines)
 
@@ -273,8 +305,11 @@ def run_seed(
 ) -> list[str]:
     """Runs one seed, and returns its outcome labels. Prints the program if it is wrong or falls back."""
     mode = random.Random(f"mode {seed}").choice(["require", "require", "on", "on", "default"])
-    program = Generator(seed, sources[1], LARGE_SOURCES if mode == "default" else SMALL_SOURCES).generate()
-    if not re.search(pattern, "\n".join(program.lines), re.DOTALL):
+    if random.Random(f"fed {seed}").random() < FED_SHARE:
+        mode, program = "fed", Generator(seed, sources[1], FED_SOURCES).fed_program()
+    else:
+        program = Generator(seed, sources[1], LARGE_SOURCES if mode == "default" else SMALL_SOURCES).generate()
+    if not re.search(pattern, "\n".join([*program.lines, f"mode {mode}"]), re.DOTALL):
         return []
     has_float32 = any(word in line for line in program.lines for word in ("half", "float32", "f4"))
     applied.clear()
@@ -285,7 +320,8 @@ def run_seed(
         outcome, details = time_program(client, folder, program, sources)
         mode, verdict = "on", Verdict(outcome, details=details, observation="compute")
     else:
-        with single_precision() if has_float32 else contextlib.nullcontext():
+        feeding = eager_feeding() if mode == "fed" else contextlib.nullcontext()
+        with single_precision() if has_float32 else contextlib.nullcontext(), feeding:
             verdict = Trial(client, folder, seed, program, mode).run(sources)
     title = f"{verdict.outcome} ({verdict.kind})" if verdict.kind else verdict.outcome
     if verdict.details:

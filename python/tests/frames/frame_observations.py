@@ -84,6 +84,37 @@ def to_parquet(lazy: Any, context: Context) -> Observed:
     return Observed({"files": files, "names": pd.Series([path.name for path in paths])}, stored=dd.read_parquet(folder))
 
 
+def to_partitioned_parquet(lazy: Any, context: Context) -> Observed:
+    """Dask's own tasks write these files. They have a folder for each value of a constant, and a `_metadata`."""
+    folder = Path(tempfile.mkdtemp(dir=context.folder))
+    _as_frame(lazy).assign(folder="a").to_parquet(folder, partition_on="folder", write_metadata_file=True)
+    paths = sorted(folder.rglob("*.parquet"))
+    tables = [pq.ParquetFile(path).read(use_threads=False) for path in paths]
+    return Observed(
+        {
+            "names": pd.Series([str(path.relative_to(folder)) for path in paths]),
+            "schemas": pd.Series([table.schema.to_string(show_schema_metadata=False) for table in tables]),
+            "files": [table.to_pandas(use_threads=False) for table in tables],
+        }
+    )
+
+
+def to_csv(lazy: Any, context: Context) -> Observed:
+    """The files are parsed, since sums of floats may differ in their last digits. `1.0` for `1` shows in the dtypes."""
+    folder = Path(tempfile.mkdtemp(dir=context.folder))
+    paths = lazy.to_csv(folder / "rows-*.csv", index=context.rng.random() < 0.7, na_rep="nan")
+    files = [pd.read_csv(path, skip_blank_lines=False) for path in paths]
+    return Observed({"files": files, "names": pd.Series([Path(path).name for path in paths])})
+
+
+def statistics(lazy: Any, context: Context) -> Observed:
+    """Dask estimates quantiles from those of each partition, so they show its partitions."""
+    numbers = _as_frame(lazy).select_dtypes(["int64", "float64"])
+    numbers = numbers[context.rng.sample(list(numbers.columns), min(2, len(numbers.columns)))]
+    summary = context.rng.choice([numbers.describe, numbers.corr, lambda: numbers.quantile([0.3, 0.5])])
+    return Observed(summary().compute())
+
+
 def map_partitions(lazy: Any, context: Context) -> Observed:
     def show(partition: Any, partition_info: Any = None) -> pd.DataFrame:
         number = partition_info["number"] if partition_info else -1
@@ -143,6 +174,16 @@ ROW_OBSERVATIONS: list[Observation] = [
     *[to_parquet, map_partitions] * 2,
     *(head, to_dask_array, separate_results, joint_results, paired_by_position),
 ]
+FED_OBSERVATIONS: list[Observation] = [
+    to_csv,
+    to_csv,
+    to_parquet,
+    to_partitioned_parquet,
+    statistics,
+    map_partitions,
+    head,
+]
+"""Steps in Python, which the engine may give their input."""
 COMPUTING_LINES: dict[str, Observation] = {"persist(f)": persist, "write_and_read(f)": to_parquet}
 """The program lines that trigger a computation. The program continues from the data that they store."""
 

@@ -9,7 +9,7 @@ import numpy as np
 import pandas as pd
 from frame_aggregations import AGGREGATIONS, unknown_categories
 from frame_growth import nested_step
-from frame_templates import TEMPLATES, WORDS
+from frame_templates import LOOKUPS, TEMPLATES, WORDS
 
 AGGREGATES = ["min", "max", "count", "size", "sum", "mean", "std", "var", "median"]
 SCOPE = {"pd": pd, "np": np, "datetime": datetime}
@@ -118,6 +118,21 @@ class Generator:
         steps += [self.materialize] * 2 + [self.repartition, self.number_rows, self.use_index, self.concat]
         first = [self.narrow] if self.chance(0.8) else []
         return self.apply([*first, *self.rng.choices(steps, k=self.pick(1, 1, 2, 2, 3, 4)), self.finish], attempts=3)
+
+    def fed_program(self):
+        """A short program, of which the engine may read, filter or group the rows for a step in Python."""
+        steps = [step for step in (self.equality_filter, self.narrow, self.look_up) if self.chance(0.6)]
+        if self.look_up in steps and self.chance(0.7):
+            steps.append(lambda: (f"f.groupby(['found', 'n']).size({self.splits()[2:]})", UNORDERED))
+        elif self.chance(0.2):
+            steps.append(self.group)
+        return self.apply(steps, attempts=3)
+
+    def equality_filter(self):
+        return f"f[{self.pick('f.k == 1', 'f.n.isin([-3, 0, 2, 5])', 'f.s == ' + repr('a'), 'f.n == 99')}]", {}
+
+    def look_up(self):
+        return f"f.assign(found={self.fill(self.pick(*LOOKUPS), 0)})", {}
 
     def written_join(self):
         """A program that writes a join, with row-wise steps around it."""

@@ -36,6 +36,15 @@ WORDS = {
     "dtype": ["'float64'", "'int64'", "'Int64'", "'int32'", "'int8'", "'float32'"],
     "reduction": ["min", "max", "sum", "count"],
 }
+LOOKUPS = [
+    "{string}.fillna('?').apply(lambda it: it.split('a')[0].upper(), **only_dask(meta=(None, object)))",
+    "{string}.map(lambda it: it[:1] if isinstance(it, str) else '?', **only_dask(meta=(None, object)))",
+    "{string}.fillna('').apply(lambda it: len(it), **only_dask(meta=(None, 'int64')))",
+    "{string}.map({{'a': 'first', {text}: 'other'}}, **only_dask(meta=(None, object)))",
+    "{number}.map({{0: 'none', 1: 'one', -7: ''}}, **only_dask(meta=(None, 'str')))",
+    "{number}.map({{0: 0.5, 2: np.nan, 1: -0.0}}, **only_dask(meta=(None, 'f8')))",
+]
+"""Pure functions and tables, which need each distinct value only once."""
 TEMPLATES = {
     "number": [
         *("{number} {op} {number}", "{number} {op} {constant}", "{constant} - {number}", "{number} * {boolean}"),

@@ -131,8 +131,8 @@ def test_the_engine_reads_gzip_and_tasks_other_codecs(tmp_path, name, content, o
 def test_damaged_gzip_raises_the_error_of_dask(tmp_path, content, error):
     (tmp_path / "0.csv.gz").write_bytes(GZIP)
     (tmp_path / "1.csv.gz").write_bytes(content)
+    warnings.simplefilter("ignore", starling.NativeWarning)
     with dask.config.set({"starling.native": "on", "starling.native-min-size": 0}), pytest.raises(error):
-        warnings.simplefilter("ignore", starling.NativeWarning)
         dd.read_csv(tmp_path / "*.gz", blocksize=None).shape[0].compute()
 
 
@@ -159,6 +159,12 @@ def test_tasks_read_what_the_engine_refuses(tmp_path, caplog, tail):
 @pytest.mark.parametrize("text", ["\n" + PLAIN, '"a\na"' + PLAIN[1:]], ids=["blank line", "quoted newline"])
 def test_the_header_need_not_be_the_first_line(tmp_path, text):
     assert_as_dask(dd.read_csv(write(tmp_path, text)).c.sum())
+
+
+def test_fields_without_names_become_labels_of_the_dtype_that_dask_gives(tmp_path):
+    rows = dd.read_csv(write(tmp_path, "a\n" + "x,y,1\n" * 3))
+    with dask.config.set({"starling.native": "on", "starling.native-min-size": 0}):
+        assert strict_difference(rows.head(2), rows.head(2, compute=False).compute(scheduler="sync")) is None
 
 
 def test_tasks_write_numbers_among_text(tmp_path):

@@ -16,7 +16,7 @@ import pytest
 from test_pickle_names import RELEASED, pickles_of
 
 from starling._dask_compat.exchange import bundle_of, writes_of
-from starling._frames import convert
+from starling._frames import compute, convert
 from starling._frames.run.handover import ToEngine, ToEngineWithDtypes
 from starling._frames.tasks import source_tasks, step_tasks
 from starling._protocol import serialization
@@ -51,6 +51,7 @@ FIELDS = [convert.Field("c0", "column", "x", np.dtype("float64"))]
         lambda rows: rows.groupby("key").x.sum().expr,
         lambda rows: rows.groupby(["key", "x"]).size(split_out=2).expr,
         lambda rows: rows.groupby("x", dropna=False).key.nunique(split_out=1, split_every=2).expr,
+        lambda rows: rows.astype({"key": object}).groupby("key").x.sum().expr,
         lambda rows: rows.sort_values("x", na_position="first").head(compute=False).expr,
         lambda rows: rows.set_index("key", divisions=[0, 1, 2]).expr,
         lambda rows: ToEngine(rows.expr, FIELDS, "token"),
@@ -66,6 +67,18 @@ def test_workers_of_protocol_10_can_run_the_tasks_of_frames(program: Any) -> Non
     head, *buffers = serialization.dumps({key: node for key, node in graph.items() if key not in unsent})
     loaded = ReleasedUnpickler(io.BytesIO(head), buffers=buffers).load()
     assert serialized(dask.get(loaded | unsent, keys)) == serialized(dask.get(graph, keys))
+
+
+@pytest.mark.parametrize("form", ["csv", "parquet"])
+def test_workers_of_protocol_10_can_read_the_first_rows(tmp_path: Any, form: str) -> None:
+    rows = pd.DataFrame({"n": range(30), "x": 0.5})
+    getattr(rows, f"to_{form}")(tmp_path / f"rows.{form}", index=False)
+    head = getattr(dd, f"read_{form}")(tmp_path / f"rows.{form}").head(20, compute=False)
+    with dask.config.set({"starling.native-min-size": 0}):
+        graph, _ = compute.optimize_for_tasks([head.expr])
+    (read,) = (expr for expr in graph.walk() if not expr.dependencies())
+    first, *buffers = serialization.dumps(read._task("read", 0))
+    pd.testing.assert_frame_equal(ReleasedUnpickler(io.BytesIO(first), buffers=buffers).load()(), rows[:21])
 
 
 def serialized(partitions: Any) -> list[Any]:

@@ -190,7 +190,8 @@ def test_a_file_that_the_engine_refuses_goes_to_dasks_reader(tmp_path):
 def test_only_a_selective_filter_returns_rows_from_the_engine(folder):
     rows = dd.read_parquet(folder)
     assert_native(rows[rows.id.isin([3, 60]) & (rows.x > 1)].x)
-    assert "engine:" not in starling.explain(rows[rows.id.isin([3])].x.cumsum().sum())
+    assert "engine:" in starling.explain(rows[rows.id.isin([3])].x.cumsum().sum())
+    assert "engine:" not in starling.explain(rows[rows.key == 3].x.cumsum().sum())
     for mask in (rows.key == 3, rows.id > 98, (rows.id == 3) | (rows.x > 1)):
         assert "engine:" not in starling.explain(rows[mask])
 

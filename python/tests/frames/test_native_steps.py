@@ -10,8 +10,10 @@ import pytest
 from frame_comparison import strict_difference
 
 import starling
+from starling._frames.checks import pandas_quirks
 from starling._frames.compute import outcomes
 from starling._frames.run import step_execution
+from starling._frames.translate.pure_functions import is_pure_on_strings
 
 pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 
@@ -43,6 +45,8 @@ SQL = {
     "NaT in a dropped row": lambda f: f.assign(hour=f.t.dt.hour).query("n > 0").hour,
     "duration": lambda f: (f.t - f.t.dt.normalize()).dt.total_seconds(),
     "text": lambda f: f.s.fillna("?") + "/" + f.n.astype("string"),
+    "map of numbers": lambda f: (-f.x * 8).map({0: 0.5, 8: np.nan, -2: 1.5}, meta=("x", "f8")),
+    "map of strings": lambda f: f.s.map({"": 1.0, "b-3": 2.0}, meta=("s", "f8")),
     "unsigned": lambda f: (f.u + f.u)[f.u > 100],
 }
 BY_TASKS = {
@@ -170,6 +174,58 @@ def test_a_function_gets_each_row_once_also_if_its_meta_is_wrong(rows, tmp_path)
     results = dask.compute(halves.half.sum(), halves[halves.half > 1].groupby("k").half.max())
     assert (results[0], results[1].to_dict(), outcomes) == (45, {3: 1.5}, {"native": 1})
     assert len((tmp_path / "calls").read_text().split()) == len(DATA)
+
+
+@pytest.mark.parametrize(
+    ("function", "is_pure"),
+    [
+        (lambda text: text.split("-")[0].upper() if isinstance(text, str) else "?", True),
+        (lambda text: f"{text[1:]}!" in ("a!", "b!") or len(text) > 2, True),
+        (lambda text: int(text.split(sep="-")[1]) + 1, True),
+        (lambda text: print(text), False),
+        (lambda text: DATA.get(text), False),
+        (lambda text: text.__class__, False),
+        (lambda text, seen=[]: seen.count(text), False),
+        (lambda text: [letter.upper() for letter in text], False),
+        (eval("lambda text: len(text)", {"len": print}), False),
+        ((lambda suffix: lambda text: text + suffix)("!"), False),
+        (str.upper, False),
+    ],
+)
+def test_a_function_is_pure_only_if_it_can_reach_nothing_else(function, is_pure):
+    assert is_pure_on_strings(function) == is_pure
+
+
+@pytest.mark.skipif(pandas_quirks.RANKS_BY_QUICKSORT, reason="pandas 2 gives objects for the strings of a function")
+@pytest.mark.parametrize(
+    "step",
+    [
+        lambda s: s.apply(lambda text: text[::-1], meta=("s", object)),
+        lambda s: s.map(lambda text: text.split("-")[0] if "1" not in text else None, meta=("s", object)),
+        lambda s: s.apply(lambda text: len(text), meta=("s", "int64")),
+        lambda s: s.map({"b-3": "z", "": "y"}, meta=("s", object)),
+    ],
+)
+def test_a_pure_function_is_looked_up_and_its_groups_are_sorted(rows, client, monkeypatch, step):
+    monkeypatch.setattr(client, "map", lambda *_, **__: pytest.fail("the step has run as tasks"))
+    rows = rows.dropna(subset=["s"])
+    lazy = rows.assign(key=step(rows.s)).groupby(["key", "k"]).n.sum()
+    found = lazy.compute()
+    assert strict_difference(found, lazy.compute(scheduler="sync")) is None
+    assert (found.index.is_monotonic_increasing, outcomes) == (True, {"native": 1})
+
+
+def test_a_pure_function_that_gives_objects_is_left_to_tasks(rows):
+    parts = rows.s.dropna().apply(lambda text: text if "-" in text else 0.5, meta=("s", object))
+    lazy = parts.to_frame().assign(one=1).groupby("s").one.sum()
+    assert lazy.compute().to_dict() == lazy.compute(scheduler="sync").to_dict()
+    assert outcomes == {"declined": 1}
+
+
+@pytest.mark.filterwarnings("ignore::starling.NativeWarning")
+def test_a_pure_function_raises_its_own_error(rows):
+    with pytest.raises(IndexError):
+        rows.s.dropna().apply(lambda text: len(text.split("-")[1]), meta=("s", "int64")).sum().compute()
 
 
 def test_the_name_of_a_result_is_that_of_its_partitions(rows):

@@ -123,6 +123,12 @@ ROWS: Final[dict[str, Patch]] = {
         "`persist` runs data frames as Python tasks, and not on the SQL engine",
         "self",
     ),
+    "frame_to_csv": Patch(
+        f"{_FRAMES}._collection:FrameBase.to_csv",
+        "gives the SQL engine the expression that `to_csv` writes",
+        "`to_csv` computes its frame by Python tasks, and not on the SQL engine",
+        "self, filename",
+    ),
     # Python tasks agree with the SQL engine. Dask has made these choices before a pass runs, and programs can see
     # their effect in `divisions` and `meta`.
     "lower_reduction": Patch(

@@ -24,5 +24,7 @@ KEEPS_NAN_IN_NULLABLE_FLOATS: Final = _RELEASE < (3, 0)
 """Arithmetic on nullable floats may give NaN, which is not missing. Later releases replace it with NA."""
 PARSES_CSV_SLOWLY: Final = _RELEASE < (3, 1)
 """`read_csv` makes a Python object for each string, also for a column that is parsed as bytes of a fixed width."""
+ROUNDS_PARSED_FLOATS: Final = _RELEASE >= (3, 1)
+"""`read_csv` gives the nearest float, as the engine does. Earlier releases may be off in the last digit."""
 PARSED_TIME_DTYPE: Final = "datetime64[ns]" if _RELEASE < (3, 0) else "datetime64[us]"
 """The dtype that `read_csv` gives to timestamps without nanoseconds."""

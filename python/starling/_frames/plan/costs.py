@@ -5,20 +5,23 @@ from __future__ import annotations
 import contextlib
 import os
 from collections import Counter
-from collections.abc import Iterable
-from typing import Any, Final
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 from fsspec.implementations.local import LocalFileSystem
 
+from starling import _os
 from starling._dask_compat.expressions import Elemwise, InternalsChanged, fused_members
-from starling._dask_compat.frames import from_pandas_data, parquet_dataset
+from starling._dask_compat.frames import CsvRead, from_pandas_data, parquet_dataset
 from starling._dask_compat.parquet_reads import arrow_files
 from starling._frames.checks import pandas_quirks
 from starling._frames.decline import Code, Decline, Reason, require
+from starling._frames.dtypes import dtypes_of, index_dtypes, same_dtype
 from starling._frames.expressions import REDUCTIONS, Expr, ndim_of, operation_of, walk
 from starling._frames.plan.fragment import Fragment
 from starling._frames.plan.selectivity import estimate_selectivity
+from starling._frames.settings import has_journal
 from starling._frames.tasks.csv_tasks import csv_bytes
 from starling._frames.tasks.file_inspection import CLIENT_FILES_MAX
 from starling._frames.translate.categories import CategoryColumn
@@ -34,6 +37,9 @@ from starling._frames.translate.rules.resample import RESAMPLINGS
 from starling._frames.translate.translator import Translator
 from starling._frames.write.writing import WritePlan
 from starling._sql.arrow_exchange import CsvFiles
+
+if TYPE_CHECKING:
+    from starling.client import Client
 
 _DISTINCT: Final = {"ValueCounts", "groupby.ValueCounts", "DropDuplicates", "Unique", "GetCategories"}
 _GROUPING: Final = {*GROUPINGS, *RESAMPLINGS, *_DISTINCT, "PivotTable"}
@@ -56,6 +62,8 @@ _FORMULA_STEPS_MAX: Final = 4
 """Likewise for the steps of a formula that is only reduced."""
 _SELECTIVITY_MAX: Final = 0.05
 """The engine takes half of pandas' time to return 1% of the rows, about as long for 10%, and twice as long for all."""
+_FED_SHARE_MAX: Final = 0.4
+_SPARE_MEMORY_DIVISOR: Final = 8
 _REMOTE_FILES_MAX: Final = 8
 """The sample for the size of a remote table. Each file costs a request, unless its listing is cached."""
 
@@ -69,8 +77,9 @@ _MANY_VALUES: Final = "a cheap step in Python on many distinct values"
 class CostModel:
     """Raises `Decline` for plans that are not worth running on the engine. A minimum size of 0 accepts all of them."""
 
-    def __init__(self, nbytes_min: int) -> None:
-        self._nbytes_min = nbytes_min
+    def __init__(self, nbytes_min: int, may_feed: Callable[[], bool] = bool) -> None:
+        """`may_feed` tells whether a mere filter may give its rows to steps in Python. By default none does."""
+        self._nbytes_min, self._may_feed = nbytes_min, may_feed
         self._sizes: dict[str, int] = {}
         self._selectivities: dict[str, float] = {}
 
@@ -88,7 +97,15 @@ class CostModel:
         """Declines before translation, and before Dask's optimizer, if :meth:`check` would accept no fragment."""
         if not self._nbytes_min or any(map(self._is_selective, roots)):
             return
+        try:
+            self._check_operations(roots)
+        except Decline:
+            if not any(map(self._is_selective_input, walk(roots))):
+                raise
+
+    def _check_operations(self, roots: list[Expr]) -> None:
         self.check_inputs(roots)
+        require(not _is_glance(roots) or has_journal(), "tasks read only the first rows")
         operations = set(map(operation_of, walk(roots)))
         sorts_join = "Merge" in operations and operations & {"SortValues", "SetIndex"}
         require(operations & _REDUCING or sorts_join, _ROWS_OF_JOIN if "Merge" in operations else _LARGE_RESULT)
@@ -101,7 +118,7 @@ class CostModel:
         """NumPy is about as fast at arithmetic, so only the read pays for the time to plan and check each step."""
         steps = max(sum(map(_is_arithmetic, walk([root]))) for root in roots)
         nbytes_min = self._nbytes_min * steps / _FORMULA_STEPS_MAX
-        require(self._input_bytes(roots) >= nbytes_min, "too long a formula for the size of the inputs")
+        require(self.input_bytes(roots) >= nbytes_min, "too long a formula for the size of the inputs")
 
     def check_result_width(self, expr: Expr) -> None:
         """:meth:`check` for the number of columns alone, which saves the translation of a wide frame."""
@@ -114,7 +131,7 @@ class CostModel:
         if columns > _NARROW_COLUMNS_MAX:
             nbytes_min = self._nbytes_min * (columns / _NARROW_COLUMNS_MAX) ** 2
             require(
-                self._input_bytes([expr]) >= nbytes_min,
+                self.input_bytes([expr]) >= nbytes_min,
                 Reason("too many columns for the size of the inputs", Code.MANY_COLUMNS),
             )
 
@@ -122,9 +139,24 @@ class CostModel:
         """True for a filter of large files that keeps so few rows that it pays not to convert the others to pandas."""
         if expr._name not in self._selectivities:
             has_filter = any(operation_of(item) == "Filter" for item in walk([expr]))
-            is_large = has_filter and self._input_bytes([expr]) >= self._nbytes_min
+            is_large = has_filter and self.input_bytes([expr]) >= self._nbytes_min
             self._selectivities[expr._name] = estimate_selectivity(expr) if is_large else 1.0
         return self._selectivities[expr._name] <= _SELECTIVITY_MAX
+
+    def _is_selective_input(self, expr: Expr) -> bool:
+        """True for such a filter, and the steps on its rows, if Python may continue from them."""
+        while isinstance(expr, Elemwise) and expr.dependencies():
+            expr = expr.dependencies()[0]
+        is_candidate = self._nbytes_min and operation_of(expr) == "Filter" and self._may_feed()
+        return bool(is_candidate) and self._is_selective(expr)
+
+    def check_fed_read(self, read: CsvRead, columns: int) -> None:
+        """For a third of the columns, the engine and the conversion take 0.5 to 0.8 of pandas' time."""
+        if self._nbytes_min:
+            require(columns <= _FED_SHARE_MAX * len(read.sample.columns), "tasks parse so many columns faster")
+            # Each file has a query of its own.
+            nbytes_min = self._nbytes_min * max(len(read.blocks) / 2, 1)
+            require(csv_bytes(read) >= nbytes_min, "files that are too small for a query each")
 
     def check_broadcast_write(self, write: Expr) -> None:
         """The engine writes no faster than pyarrow, and must number and sort the rows. So it gains only in a filter."""
@@ -134,7 +166,7 @@ class CostModel:
     def check_size(self, roots: list[Expr]) -> None:
         if self._nbytes_min:
             require(
-                self._input_bytes(roots) >= self._nbytes_min,
+                self.input_bytes(roots) >= self._nbytes_min,
                 Reason("inputs below starling.native-min-size", Code.SMALL_INPUTS),
             )
 
@@ -145,6 +177,7 @@ class CostModel:
         tables = [table for name, table in translate.tables.items() if name in fragment.names]
         if not operations & HEAVY_OPERATIONS:
             is_worthwhile = fragment.goes_to_client and (not self._nbytes_min or self._is_selective(fragment.expr))
+            is_worthwhile = is_worthwhile or (self._is_selective_input(fragment.expr) and _has_dtypes_of_meta(fragment))
             has_tasks = any(isinstance(it, ParquetTasks if self._nbytes_min else PersistedTable) for it in tables)
             require(is_worthwhile and not has_tasks, Reason("only a scan", Code.NO_HEAVY_WORK))
             require(not self._nbytes_min or not translate.python_steps.steps_for(fragment.names), _HANDOVER)
@@ -168,7 +201,7 @@ class CostModel:
         )
 
         def is_most_input(exprs: Iterable[Expr]) -> bool:
-            return 2 * self._input_bytes(exprs) > self._input_bytes([fragment.expr])
+            return 2 * self.input_bytes(exprs) > self.input_bytes([fragment.expr])
 
         steps = translate.python_steps.steps_for(fragment.names, Evaluation.ALL_ROWS, Evaluation.USER_FUNCTION)
         if is_most_input([*sources.values(), *(step.expr for step in steps)]):
@@ -204,7 +237,7 @@ class CostModel:
         if len(tables) == 1 and isinstance(table := tables[0], CsvTable):
             fields = {field.name for field in table.fields if field.source == "column"}
             needs_all = len(fields & fragment.names) == len(require_csv(table.expr).sample.columns)
-            require(not needs_all or self._input_bytes([table.expr]) <= _SMALL_CSV_BYTES, _HANDOVER)
+            require(not needs_all or self.input_bytes([table.expr]) <= _SMALL_CSV_BYTES, _HANDOVER)
 
     def check_write(self, write: WritePlan, translate: Translator) -> None:
         """The engine takes up to a fifth longer than tasks to convert CSV, unless it skips most columns."""
@@ -212,7 +245,7 @@ class CostModel:
         is_close = isinstance(source, CsvFiles) and not pandas_quirks.PARSES_CSV_SLOWLY
         if self._nbytes_min and is_close and translate.inspector.can_run_tasks():
             is_narrow = 2 * len(write.target.schema) < len(source.schema)
-            require(is_narrow or self._input_bytes([write.expr]) <= _SMALL_CSV_BYTES, _CONVERTS_CSV)
+            require(is_narrow or self.input_bytes([write.expr]) <= _SMALL_CSV_BYTES, _CONVERTS_CSV)
 
     def check_scans(self, fragments: Iterable[Fragment], translate: Translator) -> None:
         """Declines plans that scan one table many times: each query scans it again, while Dask's tasks share one
@@ -226,10 +259,35 @@ class CostModel:
             Reason("many results of one table", Code.MANY_SCANS),
         )
 
-    def _input_bytes(self, roots: Iterable[Expr]) -> int:
+    def input_bytes(self, roots: Iterable[Expr]) -> int:
         leaves = _leaves(roots)
         self._sizes.update({leaf._name: _estimate_bytes(leaf) for leaf in leaves if leaf._name not in self._sizes})
         return sum(self._sizes[leaf._name] for leaf in leaves)
+
+
+def spare_bytes(client: Client) -> int:
+    """The memory of the cluster that may hold rows only to save time."""
+    workers = client._select_workers(None)
+    limits = [worker["memory_limit"] or _os.memory_limit() // len(workers) for worker in workers]
+    return int(sum(limits)) // _SPARE_MEMORY_DIVISOR
+
+
+def _is_glance(roots: list[Expr]) -> bool:
+    """True for `head` of files, after steps that keep all rows."""
+    for step in walk(roots):
+        is_read = operation_of(step) in ("ReadParquetFSSpec", "FromMapProjectable")
+        if not (is_read or operation_of(step) == "Head" or isinstance(step, Elemwise)):
+            return False
+    return all(operation_of(root) == "Head" for root in roots)
+
+
+def _has_dtypes_of_meta(fragment: Fragment) -> bool:
+    """Integers with nulls are floats on the engine, but Dask's partitions without nulls have integers."""
+    meta, shape = fragment.expr._meta, fragment.shape
+    if not ndim_of(fragment.expr):
+        return False
+    has_same_labels = all(map(same_dtype, shape.index_dtypes, index_dtypes(meta.index)))
+    return has_same_labels and all(map(same_dtype, shape.dtypes, dtypes_of(meta)))
 
 
 def _check_grouping_of_categories(grouping: Expr, fragment: Fragment, translate: Translator) -> None:

@@ -17,6 +17,7 @@ from fsspec.implementations.local import LocalFileSystem
 from starling._dask_compat.expressions import Elemwise
 from starling._dask_compat.frames import parquet_dataset
 from starling._frames.expressions import Expr, is_expr, operation_of
+from starling._frames.settings import has_journal
 
 _SAMPLE_ROWS: Final = 2048
 _BUFFER_BYTES: Final = 2**16
@@ -29,13 +30,18 @@ def estimate_selectivity(expr: Expr) -> float:
         if operation_of(expr) == "Filter":
             shares += (_sample_share(*test) for test in _equality_tests(expr.predicate))
         expr = expr.dependencies()[0]
-    return min(shares) if operation_of(expr) == "ReadParquetFSSpec" else 1.0
+    return min(shares) if operation_of(_unfused(expr)) == "ReadParquetFSSpec" else 1.0
+
+
+def _unfused(expr: Expr) -> Expr:
+    return expr.operand("_expr") if operation_of(expr) == "FusedIO" and not has_journal() else expr
 
 
 def _equality_tests(predicate: Expr) -> Iterator[tuple[Expr, Any]]:
     """The series and its accepted values, for each such term of a conjunction."""
     operation = operation_of(predicate)
-    if operation == "And":
+    # Dask repartitions a mask when it fuses the files of its frame.
+    if operation == "And" or (operation == "Repartition" and not has_journal()):
         for term in predicate.dependencies():
             yield from _equality_tests(term)
     elif operation == "EQ" and is_expr(predicate.left) and not is_expr(predicate.right):
@@ -50,6 +56,7 @@ def _sample_share(series: Expr, values: Any) -> float:
     read = series
     while operation_of(read) in ("Projection", "Filter"):
         read = read.frame
+    read = _unfused(read)
     if operation_of(read) != "ReadParquetFSSpec" or read.operand("filters") or series.ndim != 1:
         return 1.0
     if type((info := parquet_dataset(read)).filesystem) is not LocalFileSystem:

@@ -18,12 +18,14 @@ from starling._frames.plan.nodes import Plan, PlanRequest
 from starling._frames.plan.outcomes import Done, PlanOutdated, ReplanReason, UseTasks
 from starling._frames.run.finishing import are_built_in
 from starling._frames.run.handover import FromEngine, ResultTables, ToEngine, ToEngineWithDtypes
+from starling._frames.run.kept_columns import find_copy, keep_copy
 from starling._frames.run.loop import run_loop
 from starling._frames.run.query_failures import find_remedy
 from starling._frames.run.source_checks import SourcePartitions, category_queries, check_categories, check_dtypes
 from starling._frames.run.step_execution import StageRun, stage_runs
 from starling._frames.translate.group_layout import is_tree_reduction_in
 from starling._frames.translate.hash_check import check_hash
+from starling._frames.translate.rules.persisted import PersistedTable
 from starling._frames.translate.sql import Statement, names_in
 from starling._frames.translate.translator import FileTable, TaskTable
 from starling._frames.write.broadcast_writing import BroadcastWritePlan, run_broadcast_write
@@ -155,10 +157,17 @@ class _PlanRun:
                 # Even `count(*)` needs at least one column.
                 if (has_checks or not fields) and table.fields[-1].name not in names:
                     fields.append(table.fields[-1])
-                layer = f"read_arrow-{uuid.uuid4().hex}"
-                graph = {(layer, i): Task((layer, i), *call) for i, call in enumerate(table.calls(fields))}
-                futures = self._client.get(graph, list(graph), sync=False)
-                self._tables[name] = SourcePartitions(futures, fields)
+                self._tables[name] = self._read(table, fields)
+
+    def _read(self, table: TaskTable, fields: list[convert.Field]) -> SourcePartitions:
+        if isinstance(table, PersistedTable) and (copy := find_copy(self._client, table, fields)):
+            return SourcePartitions(copy.futures, copy.fields)
+        layer = f"read_arrow-{uuid.uuid4().hex}"
+        graph = {(layer, i): Task((layer, i), *call) for i, call in enumerate(table.calls(fields))}
+        futures = self._client.get(graph, list(graph), sync=False)
+        if isinstance(table, PersistedTable):
+            keep_copy(self._client, self._plan.request.costs, table, fields, futures)
+        return SourcePartitions(futures, fields)
 
     def _take_over(self, name: str, fields: list[convert.Field]) -> bool:
         """True if an earlier plan has left the table's partitions."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -19,9 +19,11 @@ from starling._dask_compat.expressions import InternalsChanged, Task
 from starling._dask_compat.frames import CsvRead, csv_read_of, csv_task_function, is_csv_function
 from starling._dask_compat.fused_tasks import replace_steps, with_call
 from starling._dask_compat.graphs import Graph, Lowered
+from starling._dask_compat.nested_calls import find_calls, replace_calls
 from starling._frames.checks import pandas_quirks
 from starling._frames.checks.self_checks import find_signature_change
 from starling._frames.expressions import walk
+from starling._frames.settings import has_journal
 from starling._frames.tasks.file_inspection import CLIENT_FILES_MAX
 from starling._protocol.portable_functions import PortableFunction
 from starling._settings.native import Mode, read_settings
@@ -43,7 +45,34 @@ def narrow_reads(lowered: Lowered) -> Graph:
         return lowered.graph
     names = {expr._name for expr in walk([lowered.expression])}
     own = {key: node for key, node in lowered.graph.items() if type(key) is tuple and key and key[0] in names}
-    return {**lowered.graph, **replace_steps(own, is_csv_function, _narrow_tasks)}
+    narrow = replace_steps(own, is_csv_function, _narrow_tasks) if has_journal() else _narrow_nested_calls(own)
+    return {**lowered.graph, **narrow}
+
+
+def _narrow_nested_calls(graph: Graph) -> Graph:
+    """Also finds the read of a series, which is the argument of another call."""
+    nodes = reading_tasks(graph)
+    replacements: dict[int, Task] = {}
+    for calls in group_calls(nodes.values()):
+        replacements.update(zip(map(id, calls), _narrow_tasks(calls) or (), strict=False))
+    return {key: replace_calls(node, replacements) for key, node in nodes.items()}
+
+
+def reading_tasks(graph: Graph) -> Graph:
+    """The tasks that call Dask's function for a block. One of each layer stands for all."""
+    layered = {key: node for key, node in graph.items() if type(key) is tuple and key}
+    examples = {key[0]: node for key, node in layered.items()}
+    names = {name for name, node in examples.items() if group_calls([node])}
+    return {key: node for key, node in layered.items() if key[0] in names}
+
+
+def group_calls(nodes: Iterable[Any]) -> list[list[Task]]:
+    """The calls of Dask's function for a block within these tasks, by their `read_csv` and their columns."""
+    groups: dict[tuple[int, str], list[Task]] = {}
+    for node in nodes:
+        for call in find_calls(node, is_csv_function):
+            groups.setdefault((id(call.func), repr(call.kwargs.get("columns"))), []).append(call)
+    return list(groups.values())
 
 
 def _narrow_tasks(tasks: list[Task]) -> list[Task] | None:

@@ -15,7 +15,7 @@ from typing import Any, Final
 import numpy as np
 import pandas as pd
 
-from starling._frames.decline import Decline, require
+from starling._frames.decline import Decline, no_rule, require
 from starling._frames.dtypes import (
     BOOL,
     FLOAT64,
@@ -37,6 +37,8 @@ _ARITHMETIC: Final = {"add": "+", "sub": "-", "mul": "*", "truediv": "/"}
 _LOGIC: Final = {"and_": "AND", "or_": "OR", "xor": "<>"}
 _INTEGERS: Final = {Kind.INTEGER, Kind.UNSIGNED}
 _NUMERIC: Final = {*_INTEGERS, Kind.FLOAT}
+_LOOKUP_KEYS_MAX: Final = 64
+"""A larger table is a step in Python, which plans only the keys that occur."""
 _ISIN_VALUES_MAX: Final = 5_000
 _REPLACEMENTS_MAX: Final = 8
 """With more, it is faster to let pandas replace the distinct values."""
@@ -329,6 +331,23 @@ def is_in(values: Collection[Any], column: Column) -> Column:
         column.kind is not Kind.FLOAT or (same_dtype(column.dtype, FLOAT64) and not has_nan), f"isin on {column.dtype}"
     )
     return _membership(column, f"({column.sql} IN ({', '.join(item.sql for item in choices)}))")
+
+
+def look_up(table: dict[Any, Any], column: Column) -> Column:
+    """`map` with a dict of strings or floats. Their dtype does not depend on whether a key is missing."""
+    key_types, value_types = set(map(type, table)), set(map(type, table.values()))
+    require(len(table) <= _LOOKUP_KEYS_MAX and value_types in ({str}, {float}), no_rule("Map"))
+    if type(column.dtype) is pd.StringDtype:
+        require(key_types == {str}, no_rule("Map"))
+        operand, keys = column.sql, [literal(key).sql for key in table]
+    else:
+        is_number = is_numpy(column.dtype) and (column.kind is Kind.INTEGER or column.dtype == FLOAT64)
+        require(is_number and key_types == {int} and all(abs(key) < 2**53 for key in table), no_rule("Map"))
+        # The sum is never -0.0, which the engine would tell from 0.0.
+        operand, keys = f"({cast(column, FLOAT64).sql} + 0)", [literal(float(key)).sql for key in table]
+    dtype = dtype_in_pandas(lambda series: series.map(table), column)
+    cases = " ".join(f"WHEN {key} THEN {literal(value).sql}" for key, value in zip(keys, table.values(), strict=True))
+    return Column(f"(CASE {operand} {cases} END)", dtype)
 
 
 def is_in_query(other: Column, from_clause: str, column: Column) -> Column:

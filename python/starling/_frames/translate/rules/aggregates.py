@@ -16,7 +16,7 @@ from starling._frames.decline import (
     require,
     unsupported_layout,
 )
-from starling._frames.dtypes import INT64, Dtype, Kind, labels_of
+from starling._frames.dtypes import INT64, Dtype, Kind, index_dtypes, labels_of
 from starling._frames.expressions import Expr, as_list, is_expr, operation_of, options_of
 from starling._frames.task_order import has_sortable_keys
 from starling._frames.translate.aggregate_functions import (
@@ -83,13 +83,19 @@ def _group_by(translate: Translator, expr: Expr) -> Frame:
                 Reason("the order of groups with sort=False", Code.UNSORTED_GROUPS), has_no_fallback=True
             ),
         )
-    elif not has_sortable_keys(expr):
+    elif not has_sortable_keys(expr) or not _objects_are_strings(expr, keys):
         order = (unsupported_layout("the order of groups whose keys are objects in Dask's meta"),)
     groups = replace(groups, order=tuple(map(SortKey, order)))
     for number, (name, column) in enumerate(aggregations):
         if name == "sum" and isinstance(column, Column) and may_widen_sum(column.dtype):
             groups = _check_width_of_sums(translate, groups, number, column.dtype)
     return groups
+
+
+def _objects_are_strings(expr: Expr, keys: list[Column]) -> bool:
+    """Dask hashes other keys in another way if its `meta` has objects for them."""
+    pairs = zip(index_dtypes(expr._meta.index), keys, strict=True)
+    return all(key.kind is Kind.STRING for declared, key in pairs if declared == np.dtype(object))
 
 
 def group_keys(translate: Translator, expr: Expr, frame: Frame) -> list[Value]:

@@ -28,15 +28,17 @@ from pandas.api.types import infer_dtype
 from starling._dask_compat.frames import CsvRead, csv_na_strings
 from starling._frames.checks import pandas_quirks
 from starling._frames.decline import Decline, require
-from starling._frames.dtypes import BOOL, FLOAT64, INT64, Kind, arrow_type, is_numpy
-from starling._frames.tasks.file_inspection import split_files
+from starling._frames.dtypes import BOOL, FLOAT64, INT64, Dtype, Kind, arrow_type, is_numpy, kind_of
+from starling._frames.tasks.file_inspection import FileInspector, split_files
 from starling._frames.translate import operators
 from starling._frames.translate.column import Column
 from starling._frames.translate.frame import Frame
+from starling._frames.translate.sql import Statement
 from starling._frames.translate.translator import FileTable, Translator
 from starling._protocol.portable_functions import PortableFunction
 from starling._sql.arrow_exchange import CsvFiles, is_number
 
+TABLE: Final = "files"
 _OPTIONS: Final = {
     *("header", "sep", "delimiter", "dtype", "usecols", "parse_dates"),
     *("na_values", "keep_default_na", "encoding", "engine", "low_memory"),
@@ -55,22 +57,41 @@ _refused: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 def add_shortcut(translate: Translator, read: CsvRead, frame: Frame, labels: Sequence[Any]) -> None:
     """Offers the engine's reader for those columns of the scan that it supports, if it supports the files."""
     with contextlib.suppress(Decline):
-        paths, delimiter, nulls = _require_local_files(read), _require_delimiter(read), _require_nulls(read)
-        _require_same_files(translate, read)
-        names = _require_names(read.header, delimiter)
-        # With one column, a line of spaces is blank for pandas, and a value for the engine.
-        require(len(names) > 1, "CSV with one column")
-        rows, positions = _first_rows(paths[0], delimiter, len(names)), {name: i for i, name in enumerate(names)}
-        types, values = [pa.string()] * len(names), {}
-        for label, column in zip(labels, frame.columns, strict=True):
-            with contextlib.suppress(Decline):
-                if isinstance(column, Column) and (i := positions.get(label)) is not None:
-                    sample = [row[i] for row in rows if row[i] not in nulls]
-                    types[i], values[column.sql] = _field(f"field{i}", column, read, label, sample)
-        schema, table = pa.schema([(f"field{i}", it) for i, it in enumerate(types)]), translate.ctes.new_name("table")
-        source = CsvFiles(paths, schema, delimiter, nulls)
-        translate.tables[table] = FileTable(source, paths, len(paths) == len(read.blocks))
-        translate.ctes.add_shortcut(frame.relation, values, table, functools.partial(_refused.add, read.function))
+        columns = {label: it for label, it in zip(labels, frame.columns, strict=True) if isinstance(it, Column)}
+        source, texts = _open_table(translate.inspector, read, {label: it.dtype for label, it in columns.items()})
+        table, values = translate.ctes.new_name("table"), {columns[label].sql: it for label, it in texts.items()}
+        translate.tables[table] = FileTable(source, source.paths, len(source.paths) == len(read.blocks))
+        translate.ctes.add_shortcut(frame.relation, values, table, functools.partial(record_refusal, read))
+
+
+def select_columns(inspector: FileInspector, read: CsvRead, labels: Sequence[Any]) -> tuple[str, CsvFiles]:
+    """A query for these columns of Dask's tasks, and the files that it reads as `TABLE`."""
+    source, texts = _open_table(inspector, read, {label: read.sample[label].dtype for label in labels})
+    require(len(texts) == len(labels), "a column that only pandas parses")
+    outputs = ", ".join(f"{texts[label]} AS out{i}" for i, label in enumerate(labels))
+    return Statement(f"SELECT {outputs} FROM {TABLE}").sql, source
+
+
+def record_refusal(read: CsvRead) -> None:
+    _refused.add(read.function)
+
+
+def _open_table(inspector: FileInspector, read: CsvRead, dtypes: dict[Any, Dtype]) -> tuple[CsvFiles, dict[Any, str]]:
+    """The files, and the SQL for each of these columns that the engine can parse."""
+    paths, delimiter, nulls = _require_local_files(read), _require_delimiter(read), _require_nulls(read)
+    _require_same_files(inspector, read)
+    names = _require_names(read.header, delimiter)
+    # With one column, a line of spaces is blank for pandas, and a value for the engine.
+    require(len(names) > 1, "CSV with one column")
+    rows, positions = _first_rows(paths[0], delimiter, len(names)), {name: i for i, name in enumerate(names)}
+    types, texts = [pa.string()] * len(names), {}
+    for label, dtype in dtypes.items():
+        with contextlib.suppress(Decline):
+            if (i := positions.get(label)) is not None:
+                sample = [row[i] for row in rows if row[i] not in nulls]
+                types[i], texts[label] = _field(f"field{i}", dtype, read, label, sample)
+    schema = pa.schema([(f"field{i}", it) for i, it in enumerate(types)])
+    return CsvFiles(paths, schema, delimiter, nulls), texts
 
 
 def _require_local_files(read: CsvRead) -> list[str]:
@@ -95,8 +116,8 @@ def _require_local_files(read: CsvRead) -> list[str]:
 def _has_same_codec(path: str, compression: str | None) -> bool:
     """True if the engine, which goes by the name, reads the text that Dask reads with this `compression`.
 
-    Python's readers of xz and zstd stop at padding or at an empty frame, where the engine goes on. With bzip2, nearly all
-    time is spent in the codec.
+    Python's readers of xz and zstd stop at padding or at an empty frame, where the engine goes on. With bzip2, nearly
+    all time is spent in the codec.
     """
     if compression is None:
         return not path.lower().endswith(_COMPRESSED_EXTENSIONS)
@@ -136,15 +157,15 @@ def _first_rows(path: str, delimiter: str, width: int) -> list[list[str]]:
     return rows
 
 
-def _field(name: str, column: Column, read: CsvRead, label: Any, sample: list[str]) -> tuple[pa.DataType, str]:
+def _field(name: str, dtype: Dtype, read: CsvRead, label: Any, sample: list[str]) -> tuple[pa.DataType, str]:
     """The type as which the engine parses a field, and the SQL for the column."""
-    dtype, dtypes = column.dtype, read.options.get("dtype")
+    kind, dtypes = kind_of(dtype), read.options.get("dtype")
     is_inferred = dtypes is None or (isinstance(dtypes, dict) and label not in dtypes)
-    if column.kind is Kind.STRING:
+    if kind is Kind.STRING:
         # Booleans with blanks and very large integers are objects too.
         require(not is_inferred or infer_dtype(read.sample[label]) == "string", "objects")
         return pa.string(), _without_literals(name) if is_inferred else name
-    if column.kind in (Kind.INTEGER, Kind.UNSIGNED) and not (is_numpy(dtype) and dtype == np.uint64):
+    if kind in (Kind.INTEGER, Kind.UNSIGNED) and not (is_numpy(dtype) and dtype == np.uint64):
         value = Column(name, dtype)
         return arrow_type(dtype), (operators.never_null(value) if is_numpy(dtype) else value).sql
     if is_numpy(dtype) and dtype == BOOL:
@@ -154,7 +175,7 @@ def _field(name: str, column: Column, read: CsvRead, label: Any, sample: list[st
             pa.int64() if has_digits else pa.bool_(),
             f"({operators.never_null(Column(f'({number})', INT64)).sql} <> 0)",
         )
-    if is_numpy(dtype) and column.kind is Kind.FLOAT:
+    if is_numpy(dtype) and kind is Kind.FLOAT:
         return pa.float64(), name if dtype == FLOAT64 else f"CAST({name} AS REAL)"
     require(str(dtype) == pandas_quirks.PARSED_TIME_DTYPE and all(map(_ISO_TIME.fullmatch, sample)), f"{dtype} in CSV")
     return arrow_type(dtype), name
@@ -170,11 +191,11 @@ def _without_literals(text: str) -> str:
     return f"(CASE WHEN {is_literal} THEN {refusal} ELSE {text} END)"
 
 
-def _require_same_files(translate: Translator, read: CsvRead) -> None:
+def _require_same_files(inspector: FileInspector, read: CsvRead) -> None:
     last_blocks = (block for block in read.blocks if block.is_last)
     files = tuple((it.file.path, None if it.length is None else it.offset + it.length) for it in last_blocks)
     calls = [(chunk, read.header) for chunk in split_files(files)]
-    for problem in translate.inspector.inspect((files, read.header), _find_problem, calls):
+    for problem in inspector.inspect((files, read.header), _find_problem, calls):
         require(not problem, problem)
 
 
@@ -200,4 +221,4 @@ def _find_problem(files: Sequence[tuple[str, int | None]], header: bytes) -> str
 @PortableFunction
 def _open_text(path: str) -> Any:
     """The bytes that the engine would parse."""
-    return gzip.open(path) if path.lower().endswith(".gz") else open(path, "rb")  # noqa: SIM115
+    return gzip.open(path) if path.lower().endswith(".gz") else open(path, "rb")

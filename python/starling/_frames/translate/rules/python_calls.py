@@ -24,10 +24,12 @@ from starling._frames.decline import (
 )
 from starling._frames.dtypes import NUMBERS, Dtype, Kind, can_hold_missing, dtypes_of, kind_of, labels_of, same_dtype
 from starling._frames.expressions import Expr, delayed_value, is_expr, ndim_of, operation_of, walk
+from starling._frames.settings import has_journal
 from starling._frames.tasks import step_tasks
 from starling._frames.translate import accessors
 from starling._frames.translate.column import Column, Value, example_series, require_column
 from starling._frames.translate.frame import Frame
+from starling._frames.translate.pure_functions import is_pure_on_strings
 from starling._frames.translate.python_steps import RESULT_KINDS, Evaluation, Step, try_on_examples
 from starling._frames.translate.translator import Rule, Translator, rule
 
@@ -113,7 +115,7 @@ def _with_steps(
         require(all(frame.relation and frame.is_aligned_with(frames[0]) for frame in frames), "alignment")
         labels = {tuple(item._meta.columns) if item.ndim == 2 else None for item in call.inputs}
         require(len(labels) == 1, "alignment")
-        require(_has_real_name(expr) or not _shows_name(expr, translate.roots), "a meta with another name")
+        require_real_name(translate, expr)
         builder = _StepBuilder(translate, expr, call, frames)
     except Decline:
         return None
@@ -126,6 +128,10 @@ def _with_steps(
 
     values = columns or [reason or UnsupportedColumn(no_rule(operation_of(expr)))] * len(labels_of(expr._meta))
     return replace(frames[0], columns=tuple(complete(*item) for item in enumerate(values)))
+
+
+def require_real_name(translate: Translator, expr: Expr) -> None:
+    require(_has_real_name(expr) or not _shows_name(expr, translate.roots), "a meta with another name")
 
 
 def _has_real_name(expr: Expr) -> bool:
@@ -191,7 +197,21 @@ def _call_of(expr: Expr) -> _Call:
     require(not any(map(dask.is_dask_collection, arguments)) and not any(map(is_expr, arguments)), no_rule(operation))
     evaluation = Evaluation.DISTINCT_VALUES if operation in _BY_VALUE else Evaluation.ALL_ROWS
     function = partial(step_tasks.call_with_operands, function, constants, dict(kwargs), slots)
-    return _Call(function, inputs, Evaluation.USER_FUNCTION if has_function else evaluation)
+    if has_function:
+        evaluation = Evaluation.DISTINCT_VALUES if _calls_pure_function(expr) else Evaluation.USER_FUNCTION
+    return _Call(function, inputs, evaluation)
+
+
+def _calls_pure_function(expr: Expr) -> bool:
+    """True for an `apply` or `map` of strings whose function has no effects."""
+    if operation_of(expr) == "Apply" and not expr.operand("args") and not expr.operand("kwargs"):
+        function = expr.function
+    elif operation_of(expr) == "Map":
+        function = expr.operand("arg")
+    else:
+        return False
+    has_strings = expr.frame.ndim == 1 and type(expr.frame._meta.dtype) is pd.StringDtype
+    return has_strings and is_pure_on_strings(function) and not has_journal()
 
 
 def _accessor_arguments(expr: Expr) -> list[Any]:
@@ -273,7 +293,9 @@ class _StepBuilder:
         if evaluation is Evaluation.DISTINCT_VALUES and len(operands) > 1:
             # Such as `to_datetime` of a frame.
             evaluation = Evaluation.ALL_ROWS
-        if evaluation is not Evaluation.USER_FUNCTION:
+        if _calls_pure_function(self._expr):
+            example, has_fixed_dtype = self._likely_result(position, operands[0]), False
+        elif evaluation is not Evaluation.USER_FUNCTION:
             example, has_fixed_dtype = self._try(position, function, operands)
         else:
             example, has_fixed_dtype = self._meta(position), False
@@ -288,6 +310,19 @@ class _StepBuilder:
         needs = needs_order or not has_fixed_dtype, needs_order
         step = Step(self._expr, position, function, operands, evaluation, example, *needs)
         return translate.python_steps.add(self._frame, step, has_layout=translate.is_optimized)
+
+    def _likely_result(self, position: int, operand: Value) -> Any:
+        """For a pure function, which may run again if its dtype is another. `object` in a `meta` usually means text."""
+        require(require_column(operand).kind is Kind.STRING, "a function of other values than its meta has")
+        example = self._meta(position)
+        if example.dtype != object:
+            require(kind_of(example.dtype) in RESULT_KINDS, unsupported_dtype(example.dtype))
+            return example
+        text_dtype = pd.Series([_TEXT_EXAMPLE]).dtype
+        dtype = self._translate.findings.dtypes.get((self._expr._name, position), text_dtype)
+        # Dask hashes numbers in another way if its `meta` has objects.
+        require(kind_of(dtype) is Kind.STRING, unsupported_dtype(example.dtype))
+        return example.astype(text_dtype)
 
     def _may_be_integers(self, operands: Sequence[Value]) -> bool:
         """True if an operand has floats on the engine, but for Dask only in the partitions with missing values."""
@@ -372,7 +407,7 @@ def _has_same_dtypes(result: Any, expected: Any) -> bool:
 
 
 @row_wise_rule(
-    *("Apply", "Map", "ToDatetime", "ToNumeric", "ToTimedelta", "UFuncElemwise", "SplitMap", "CatBlockwise"),
+    *("Apply", "ToDatetime", "ToNumeric", "ToTimedelta", "UFuncElemwise", "SplitMap", "CatBlockwise"),
     *("CaseWhen", "CombineFirst", "VarColumns"),
 )
 def _without_sql(translate: Translator, expr: Expr) -> Frame:

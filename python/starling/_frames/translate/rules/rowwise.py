@@ -13,8 +13,9 @@ from pandas.api.extensions import ExtensionArray
 from pandas.api.types import is_scalar
 
 from starling._frames.decline import no_rule, require
-from starling._frames.dtypes import NUMBERS, Dtype, Kind, dtypes_of, labels_of, same_dtype
+from starling._frames.dtypes import NUMBERS, Dtype, Kind, dtypes_of, index_dtypes, kind_of, labels_of, same_dtype
 from starling._frames.expressions import Expr, as_list, delayed_value, is_expr, ndim_of, operation_of, options_of
+from starling._frames.settings import has_journal
 from starling._frames.translate import accessors, operators
 from starling._frames.translate.categories import codes_of, with_codes
 from starling._frames.translate.column import (
@@ -29,7 +30,7 @@ from starling._frames.translate.column import (
 from starling._frames.translate.frame import Frame
 from starling._frames.translate.python_steps import Evaluation
 from starling._frames.translate.rules.csv import ObjectStrings
-from starling._frames.translate.rules.python_calls import row_reduction, row_wise_rule
+from starling._frames.translate.rules.python_calls import require_real_name, row_reduction, row_wise_rule
 from starling._frames.translate.rules.time_parts import date_part
 from starling._frames.translate.translator import NEEDS_OPTIMIZER, Translator, lookup, rule
 
@@ -172,6 +173,23 @@ def _replace(translate: Translator, expr: Expr) -> Frame:
     return _elementwise(translate, expr, partial(operators.replace_values, replacements), expr.frame)
 
 
+@row_wise_rule("Map")
+def _map(translate: Translator, expr: Expr) -> Frame:
+    table = expr.operand("arg")
+    is_lookup = type(table) is dict and expr.operand("na_action") is None and type(expr._meta) is pd.Series
+    require(is_lookup and not has_journal(), no_rule("Map"))
+    require_real_name(translate, expr)
+    frame = translate(expr.frame)
+    # The tasks of an earlier step go on with its distinct values.
+    require(not translate.python_steps.producer(frame, frame.columns[0]), no_rule("Map"))
+    require(isinstance(frame.columns[0], Column), no_rule("Map"))
+    result = operators.look_up(table, require_column(frame.columns[0]))
+    # Dask chooses how to hash a key by its `meta`.
+    declared = Kind.STRING if expr._meta.dtype == object else kind_of(expr._meta.dtype)
+    require(result.kind is declared, no_rule("Map"))
+    return replace(frame, columns=(result,))
+
+
 @row_wise_rule("MapPartitions")
 def _reduce_rows(translate: Translator, expr: Expr) -> Frame:
     name, kwargs = row_reduction(expr)
@@ -237,7 +255,8 @@ def _rename_series(translate: Translator, expr: Expr) -> Frame:
 @rule("ArrowStringConversion")
 def _convert_strings(translate: Translator, expr: Expr) -> Frame:
     frame = translate(expr.frame)
-    require(same_dtype(expr._meta.index.dtype, expr.frame._meta.index.dtype), "an index of objects")
+    levels, source_levels = index_dtypes(expr._meta.index), index_dtypes(expr.frame._meta.index)
+    require(all(map(same_dtype, levels, source_levels)), "an index of objects")
     source = expr.frame
     while operation_of(source) in ("Filter", "Projection"):
         source = source.frame
