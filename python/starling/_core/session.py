@@ -144,6 +144,8 @@ class Session(Channel):
             if hasattr(task, "sources"):
                 placeholder.sources = task.sources
             placeholder.origins = task.origins + placeholder.origins
+            if task.failure is not None and task.failure.task is not None:
+                task.failure.task = weakref.ref(placeholder)
             self.finishing.renew_mark(placeholder)
             placeholder._callbacks = [*(placeholder._callbacks or ()), *(task._callbacks or ())]
             return () if task.status == PENDING else placeholder._set_done(task.status, task._value, task.failure)

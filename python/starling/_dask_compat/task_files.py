@@ -10,7 +10,8 @@ from starling._dask_compat.lazy_tasks import LayerTask, LazyTask
 from starling._protocol import serialization
 
 _DEPTH_MAX: Final = 12
-_ITEMS_MAX: Final = 1000
+_ITEMS_MAX: Final = 10_000
+"""For each literal, which may be the user's data. The items of a list share what is left."""
 _PLAIN: Final = frozenset((*serialization.PLAIN, slice))
 _WRAPPED: Final = ("array", "_array", "datastore", "_manager")
 """The attributes through which xarray's lazy arrays lead to their file."""
@@ -25,11 +26,11 @@ def find_files(node: Any) -> frozenset[str]:
     files: set[str] = set()
     for literal in literals:
         if type(literal) not in _PLAIN:
-            files.update(_paths_in(literal, _DEPTH_MAX))
+            files.update(_paths_in(literal, _DEPTH_MAX, _ITEMS_MAX))
     return frozenset(files)
 
 
-def _paths_in(value: Any, depth: int) -> Iterator[str]:
+def _paths_in(value: Any, depth: int, items_max: int) -> Iterator[str]:
     """The files of the sources in a literal. It opens none."""
     package, kind = type(value).__module__.partition(".")[0], type(value).__name__
     if depth == 0:
@@ -44,10 +45,10 @@ def _paths_in(value: Any, depth: int) -> Iterator[str]:
         yield from (path for path in value._args[:1] if isinstance(path, str))
     elif package == "xarray":
         for name in _WRAPPED if kind not in ("DataArray", "Dataset") else ():
-            yield from _paths_in(getattr(value, name, None), depth - 1)
-    elif type(value) is dict and "piece" in value:
+            yield from _paths_in(getattr(value, name, None), depth - 1, items_max)
+    elif type(value) is dict and type(value.get("piece")) in (list, tuple):
         # A part of `read_parquet`.
         yield from (path for path in value["piece"][:1] if isinstance(path, str))
-    elif type(value) in (list, tuple) and len(value) <= _ITEMS_MAX and not _PLAIN.issuperset(map(type, value)):
+    elif type(value) in (list, tuple) and len(value) <= items_max and not _PLAIN.issuperset(map(type, value)):
         for item in value:
-            yield from _paths_in(item, depth - 1)
+            yield from _paths_in(item, depth - 1, items_max // len(value))

@@ -185,7 +185,8 @@ class _FileFinder:
             return None
         try:
             files = find_files(node)
-        except ValueError:
+        except Exception:
+            # A task or a source of an unknown form must not cost the other tasks their notes.
             return None
         if kind not in self._writes:
             if not files:

@@ -197,6 +197,10 @@ def join_later(
         return [] if deferral.is_abandoned else [submit_join(key, result.node, inputs)._task]
 
     (task,) = defer(client, [key], submit) if can_defer(client) else [submit_join(key, result.node, inputs)._task]
+    if any(partition.origins for partition in inputs.values()):
+        from starling._graph.error_notes import inherit_outlines
+
+        inherit_outlines(target.session, [task], inputs.values())
     is_ambiguous = not has_token(key) or any(partition.is_named for partition in inputs.values())
     renamed = register_keys(target.session, {key: task}, {key} if is_ambiguous else set())
     return Future(task, client, renamed.get(key, key))

@@ -131,7 +131,8 @@ def test_workers_count_native_declined_and_failed_calls_for_each_job(monkeypatch
         rows = starling.native_calls(first)
         assert rows[0] == CallCount("clip", "failed", ascii("IndexError: \x1b[31m"), 16)
         assert CallCount("pow", "declined", "the exponent is not a constant", 16) in rows
-        assert [row for row in rows if row.outcome == "native"] == [CallCount("mul", "native", "", 16)]
+        native = sorted((row.function, row.calls) for row in rows if row.outcome == "native")
+        assert native == [("apply_random_func", 16), ("mul", 16)]
         assert CallCount("sub", "native", "", 8) in starling.native_calls(second)
         assert first.get_events().keys() == {"warn"}
 

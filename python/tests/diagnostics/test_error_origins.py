@@ -143,6 +143,25 @@ def test_a_persisted_collection_leads_to_its_block(client: Client) -> None:
     assert debugged_variables(client, persisted, force=True)["first"] == 700
 
 
+def test_a_future_that_a_shuffle_has_deferred_leads_to_its_partition(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(_rows: pd.DataFrame) -> pd.DataFrame:
+        raise ValueError("bad reading")
+
+    monkeypatch.setattr("starling._shuffle.frames.planning._PIECES_PER_PARTITION_MAX", 1)
+    rows = dd.from_pandas(pd.DataFrame({"key": np.arange(1000) % 97}), npartitions=4).shuffle("key")
+    with dask.config.set({"starling.native": "off"}):
+        persisted = rows.map_partitions(fail, meta=rows._meta).persist()
+    notes = {note_of_call(future.result) for future in client.futures_of(persisted)}
+    assert notes == {f"Raised in fail, on partition {number}" for number in range(4)}
+
+
+def test_an_odd_argument_of_another_function_leaves_the_note_whole() -> None:
+    summed = readings().cumsum(0).map_blocks(lambda block, options: block, options={"piece": 3}, dtype=int)
+    assert note_of(summed) == "Raised in calibrate, on block (7,) = [700:800]"
+
+
 def test_the_note_outlives_the_persisted_collection_that_has_failed() -> None:
     persisted = readings(1200).persist()
     for _ in range(3):

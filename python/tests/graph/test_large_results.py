@@ -157,6 +157,16 @@ def test_a_future_has_the_error_of_its_partition(small):
         small.compute(db.range(20, npartitions=10).map(lambda number: 1 / number)).result()
 
 
+def test_a_future_has_the_note_of_a_persisted_block(small):
+    def fail(block, block_id):
+        return block * (1 / (block_id[0] - 3))
+
+    persisted = small.persist(grid(110).map_blocks(fail, meta=np.empty((0, 0))))
+    with pytest.raises(ZeroDivisionError) as raised:
+        small.compute(persisted).result()
+    assert raised.value.__notes__ == ["Raised in fail, on block (3, 0) = [3:4, :]"]
+
+
 def test_dropping_a_future_releases_its_partitions(small):
     future = small.compute(db.range(1000, npartitions=1000).map(time.sleep))
     until(lambda: any(small.processing().values()))
