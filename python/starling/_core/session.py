@@ -47,6 +47,8 @@ class Session(Channel):
         # Tasks with a lower number were created before the last cancellation.
         self._last_cancellation = 0
         self._cancelled_results: weakref.WeakSet[Task] = weakref.WeakSet()
+        self.cancel_listeners: set[Callable[[], None]] = set()
+        """They are called after each :meth:`cancel`, which may also concern finished tasks."""
         self.has_submitted = False
         """True once the client has submitted a call."""
         # Unfinished fire-and-forget tasks, kept alive so that they can be found by key.
@@ -377,7 +379,7 @@ class Session(Channel):
                 if task.status != LOST:
                     callbacks += task._set_done(CANCELLED, None, Failure(errors.CANCELLED, f"{task.key} was cancelled"))
         self._connection.wake()
-        for callback in callbacks:
+        for callback in (*callbacks, *self.cancel_listeners):
             callback()
 
     def release(self, tasks: Sequence[Task], lets_calls_finish: bool) -> None:

@@ -84,6 +84,12 @@ def test_the_folders_of_a_dataset_give_their_columns(tmp_path):
     rows = dd.from_pandas(DATA.assign(part=ROWS % 2), 1)
     rows.to_parquet(tmp_path, partition_on="part", compute_kwargs={"scheduler": "sync"})
     assert rows_read(dd.read_parquet(tmp_path)) == 6
+    assert dd.read_parquet(tmp_path).part.head().tolist() == [0] * 5
+
+
+def test_a_head_without_stored_columns_has_its_rows(tmp_path):
+    rows = parquet(tmp_path, DATA, files=1)
+    assert rows.index.head().tolist() == rows[[]].head().index.tolist() == [0, 1, 2, 3, 4]
 
 
 @pytest.mark.parametrize(

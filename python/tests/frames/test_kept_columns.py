@@ -106,3 +106,13 @@ def test_a_copy_is_on_the_workers_and_goes_with_its_frame(client):
     gc.collect()
     assert copy() is None
     until(lambda: keys.isdisjoint(client.who_has()))
+
+
+def test_a_copy_goes_when_its_frame_is_cancelled(client):
+    frame = persist()
+    ask(frame, "a", "b")
+    keys = {future.key for future in all_kept(frame)[0].futures}
+    client.cancel(frame)
+    assert all_kept(frame) == []
+    gc.collect()
+    until(lambda: keys.isdisjoint(client.who_has()))

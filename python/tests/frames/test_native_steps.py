@@ -201,7 +201,7 @@ def test_a_function_is_pure_only_if_it_can_reach_nothing_else(function, is_pure)
     "step",
     [
         lambda s: s.apply(lambda text: text[::-1], meta=("s", object)),
-        lambda s: s.map(lambda text: text.split("-")[0] if "1" not in text else None, meta=("s", object)),
+        lambda s: s.map(lambda text: text.split("-")[0] if "1" not in text else "?", meta=("s", object)),
         lambda s: s.apply(lambda text: len(text), meta=("s", "int64")),
         lambda s: s.map({"b-3": "z", "": "y"}, meta=("s", object)),
     ],
@@ -213,6 +213,26 @@ def test_a_pure_function_is_looked_up_and_its_groups_are_sorted(rows, client, mo
     found = lazy.compute()
     assert strict_difference(found, lazy.compute(scheduler="sync")) is None
     assert (found.index.is_monotonic_increasing, outcomes) == (True, {"native": 1})
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        lambda s: s.apply(lambda text: int(text) if text != "x" else None, meta=("s", "f8")),
+        lambda s: s.apply(lambda text: 2**53 + 1 if text.isdigit() else 0.5, meta=("s", "f8")).astype("i8"),
+        lambda s: s.apply(lambda text: text if text == "x" else None, meta=("s", "str")).apply(
+            lambda text: len(str(text)), meta=("s", "i8")
+        ),
+    ],
+    ids=["missing integers", "integers and floats", "missing strings"],
+)
+@pytest.mark.filterwarnings("ignore::starling.NativeWarning")
+def test_a_pure_function_has_the_dtype_of_each_partition(tmp_path, step):
+    for number, texts in enumerate([["1", "2"], ["3", "1"], ["x", "x"]]):
+        pd.DataFrame({"s": texts, "k": [0, 1]}).to_parquet(tmp_path / f"{number}.parquet")
+    rows = dd.read_parquet(tmp_path)
+    lazy = rows.assign(value=step(rows.s)).groupby("k").value.max()
+    assert strict_difference(lazy.compute(), lazy.compute(scheduler="sync")) is None
 
 
 def test_a_pure_function_that_gives_objects_is_left_to_tasks(rows):

@@ -79,6 +79,15 @@ def keep_copy(
         _evict([own], frame_bytes - new.nbytes)
         _evict(list(_copies.values()), nbytes_max - new.nbytes)
         own.append(new)
+    client._session.cancel_listeners.add(_drop_cancelled)
+
+
+def _drop_cancelled() -> None:
+    """A program may cancel a frame to which it still refers."""
+    with _lock:
+        for partition in list(_copies):
+            if partition.cancelled():
+                _copies.pop(partition, None)
 
 
 def _evict(groups: list[list[Copy]], nbytes_max: int) -> None:

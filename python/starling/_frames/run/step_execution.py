@@ -73,7 +73,8 @@ class StageRun:
         operands = {operand for name in self._names for operand in self._steps.operand_names[name]}
         for name in operands.intersection(self._names):
             # A later step may tell the integers of one partition from the floats of another.
-            if self._steps.steps[name].needs_layout and kind_of(self._steps.dtype_of(name)) in NUMBERS:
+            step = self._steps.steps[name]
+            if step.is_pure_function or (step.needs_layout and kind_of(self._steps.dtype_of(name)) in NUMBERS):
                 return False
         stage, formulas = self._steps.stages[self._names[0]], dict[str, str]()
         texts, shapes = {alias: text for text, alias in stage.inputs.items()}, self._shapes(self._names)
@@ -95,6 +96,9 @@ class StageRun:
                 return False
             added = [name for name in statement.added if source in self._shapes(self._steps.needed_for([name]))]
             results, dtypes = self._computation(added, [], [source])(values)
+            for name, dtype in zip(added, dtypes, strict=True):
+                if self._steps.steps[name].is_pure_function and not _has_one_type(results[name], dtype):
+                    return False
             self._confirm_dtypes(added, [(len(values), dtypes)])
             try:
                 formulas |= {
@@ -175,6 +179,11 @@ def common_dtype(reports: Sequence[tuple[int, Dtype]], shows_partitions: bool) -
     if shows_partitions or not (kinds <= NUMBERS or kinds == {Kind.TIMESTAMP}):
         return np.dtype(object)
     return pd.concat([pd.Series(dtype=dtype) for dtype in set(dtypes)]).dtype
+
+
+def _has_one_type(results: pa.ChunkedArray, dtype: Dtype) -> bool:
+    """True if pandas infers this dtype for any of these results too. Some floats may have been integers."""
+    return not results.null_count and kind_of(dtype) in (Kind.STRING, Kind.INTEGER, Kind.BOOLEAN)
 
 
 def _lookup(operand: str, keys: pa.ChunkedArray, results: pa.ChunkedArray, dtype: Dtype) -> str:

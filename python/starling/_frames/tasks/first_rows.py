@@ -77,6 +77,8 @@ def read_parquet_rows(reader: Any, count: int, partition_names: list[str], part:
             groups = list(range(file.num_row_groups) if groups in (None, [None]) else groups)
             table = _first_rows(file, groups, list(reader.columns), count)
         rows = read_from(_with_one_file(table), reader, {**part, "piece": (path, None, keys)})
+        if len(rows) != count:
+            raise ValueError("a copy without columns has no rows")
         _require_final_dtypes(rows.drop(columns=partition_names, errors="ignore"), table, file.metadata, groups)
         return rows
     return reader(part)

@@ -63,6 +63,8 @@ class Step:
     """True if the values or their dtype may depend on the other rows of a partition."""
     needs_order: bool
     """True if the values do."""
+    is_pure_function: bool = False
+    """True for a user's function that gets only the distinct values. Its results may have any types."""
 
     @property
     def key(self) -> tuple[str, int]:

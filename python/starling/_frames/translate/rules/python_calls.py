@@ -293,7 +293,7 @@ class _StepBuilder:
         if evaluation is Evaluation.DISTINCT_VALUES and len(operands) > 1:
             # Such as `to_datetime` of a frame.
             evaluation = Evaluation.ALL_ROWS
-        if _calls_pure_function(self._expr):
+        if is_pure := _calls_pure_function(self._expr):
             example, has_fixed_dtype = self._likely_result(position, operands[0]), False
         elif evaluation is not Evaluation.USER_FUNCTION:
             example, has_fixed_dtype = self._try(position, function, operands)
@@ -308,7 +308,7 @@ class _StepBuilder:
         needs_order = self._operation == "ToDatetime" and not self._expr.operand("kwargs").get("format")
         needs_order |= makes_text and self._example(operands[0]).dtype.kind in "mM"
         needs = needs_order or not has_fixed_dtype, needs_order
-        step = Step(self._expr, position, function, operands, evaluation, example, *needs)
+        step = Step(self._expr, position, function, operands, evaluation, example, *needs, is_pure_function=is_pure)
         return translate.python_steps.add(self._frame, step, has_layout=translate.is_optimized)
 
     def _likely_result(self, position: int, operand: Value) -> Any:
