@@ -1,5 +1,8 @@
 """Times jobs on a slow object store on loopback: Starling with 2 workers of 1 thread, Dask with 2 workers of 4 threads,
-and Dask's threaded scheduler with 8. Opening the data is timed separately, and the answers must agree."""
+and Dask's threaded scheduler with 8. Opening the data is timed separately, and the answers must agree.
+
+As with `compare.py`, each result is a JSON line on standard output, and a readable line on standard error.
+"""
 
 import argparse
 import contextlib
@@ -24,36 +27,73 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "python/tests/blocks")
 from slow_store import CREDENTIAL, SlowStore
 
 SYSTEMS = ("starling", "dask", "threads")
+DASK_THREADS = 4
+"""For each worker. Dask's tasks keep their threads while they wait for the store."""
 
 Answer = TypeVar("Answer")
 Results = dict[str, dict[str, float]]
-"""The seconds and the answer of each job."""
+"""The seconds, CPU seconds and answer of each job."""
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("jobs", nargs="*", help="functions of store_jobs.py; by default all")
-    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS)
-    parser.add_argument("--latency-ms", type=float, default=60)
-    parser.add_argument("--connection-mb", type=float, default=50, help="MB a second for each connection")
-    parser.add_argument("--child", nargs=3, help=argparse.SUPPRESS)
-    options = parser.parse_args()
+    options = parse_options()
     warnings.simplefilter("ignore")
     if options.child:
-        system, url, folder = options.child
-        run_jobs(system, url, folder, options.jobs)
+        run_jobs(options)
+        return
+    if not select_jobs(options):
+        print("no job on the object store is selected: bench/README.md lists their names", file=sys.stderr)
         return
     from store_data import write_bucket
 
-    print(f"{platform.platform()}, {os.cpu_count()} cores, {options.latency_ms:g} ms, {options.connection_mb:g} MB/s")
+    log(f"{platform.platform()}, {os.cpu_count()} cores, {options.latency_ms:g} ms, {options.connection_mb:g} MB/s")
     with tempfile.TemporaryDirectory() as folder:
         write_bucket(Path(folder, "data"))
         with SlowStore(Path(folder), options.latency_ms / 1000, options.connection_mb * 1e6).serving() as store:
-            results = {system: run_system(system, store, options.jobs) for system in options.systems}
-    compare(results)
+            results = {system: run_system(system, store) for system in options.systems}
+    if not compare(results):
+        sys.exit(1)
 
 
-def run_system(system: str, store: SlowStore, jobs: list[str]) -> Results:
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__)
+    add = parser.add_argument
+    add("jobs", nargs="*", help="functions of store_jobs.py; by default all")
+    add("--only", type=split_commas, default=[""], help="only the jobs whose case contains one of these")
+    add("--systems", nargs="+", type=split_commas, default=[SYSTEMS], help=f"some of {','.join(SYSTEMS)}")
+    add("--latency-ms", type=float, default=60)
+    add("--connection-mb", type=float, default=50, help="MB a second for each connection")
+    add("--workers", type=int, default=2, help="the number of workers (2)")
+    add("--memory-limit", type=int, help="the bytes of each worker; by default its share of the machine")
+    add("--child", nargs=3, help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    options.systems = [system for systems in options.systems for system in systems]
+    if unknown := set(options.systems) - set(SYSTEMS):
+        parser.error(f"{min(unknown)!r} is not a system: use {', '.join(SYSTEMS)}")
+    return options
+
+
+def split_commas(text: str) -> list[str]:
+    return text.split(",")
+
+
+def name_case(job: str) -> str:
+    return f"store-{job.replace('_', '-')}"
+
+
+def select_jobs(options: argparse.Namespace) -> list[str]:
+    from store_jobs import JOBS
+
+    if unknown := set(options.jobs) - set(JOBS):
+        sys.exit(f"there is no job {min(unknown)}: choose from {', '.join(JOBS)}")
+    return [job for job in options.jobs or JOBS if any(text in name_case(job) for text in options.only)]
+
+
+def log(line: str) -> None:
+    print(line, file=sys.stderr, flush=True)
+
+
+def run_system(system: str, store: SlowStore) -> Results:
     """In a process of its own, which has no way to a real store."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
     environment.update(
@@ -67,36 +107,41 @@ def run_system(system: str, store: SlowStore, jobs: list[str]) -> Results:
         AWS_VIRTUAL_HOSTING="FALSE",
         GDAL_DISABLE_READDIR_ON_OPEN="EMPTY_DIR",
     )
-    print(f"\n{system:14} seconds    CPU  opening  cluster MB", flush=True)
-    command = [sys.executable, __file__, *jobs, "--child", system, store.url, store.folder]
-    subprocess.run(command, env=environment, check=True)
+    log(f"\n{system:14} seconds    CPU  opening  cluster MB")
+    command = [sys.executable, *sys.argv, "--child", system, store.url, str(store.folder)]
+    subprocess.run(command, env=environment, stdout=sys.stderr, check=True)
     return dict(json.loads((store.folder / "results.json").read_text()))
 
 
-def run_jobs(system: str, url: str, folder: str, names: list[str]) -> None:
+def run_jobs(options: argparse.Namespace) -> None:
     import numpy as np
 
     from store_jobs import JOBS, Bucket
 
-    if unknown := set(names) - set(JOBS):
-        sys.exit(f"there is no job {min(unknown)}: choose from {', '.join(JOBS)}")
+    system, url, folder = options.child
     bucket = Bucket(url, Path(folder, "data"), is_warm_up=False)
     results = {}
-    with start(system):
-        for name in names or JOBS:
+    with start(system, options):
+        for name in select_jobs(options):
             JOBS[name](bucket._replace(is_warm_up=True))()
             compute, opening_seconds, _ = measure(JOBS[name], bucket)
             answer, seconds, cpu_seconds = measure(compute)
-            print(f"{name:14}{seconds:8.2f}{cpu_seconds:7.2f}{opening_seconds:9.2f}{cluster_mb():12.0f}", flush=True)
-            results[name] = {"seconds": seconds, "answer": np.asarray(answer).sum(dtype=float)}
+            log(f"{name:14}{seconds:8.2f}{cpu_seconds:7.2f}{opening_seconds:9.2f}{cluster_mb():12.0f}")
+            results[name] = {"seconds": seconds, "cpu_s": cpu_seconds, "answer": np.asarray(answer).sum(dtype=float)}
     Path(folder, "results.json").write_text(json.dumps(results))
 
 
-def start(system: str) -> Any:
+def start(system: str, options: argparse.Namespace) -> Any:
     if system == "threads":
-        return importlib.import_module("dask").config.set(scheduler="threads", num_workers=8)
-    package, threads = ("distributed", 4) if system == "dask" else ("starling", 1)
-    return importlib.import_module(package).Client(n_workers=2, threads_per_worker=threads, dashboard_address=None)
+        threads = options.workers * DASK_THREADS
+        return importlib.import_module("dask").config.set(scheduler="threads", num_workers=threads)
+    package, threads = ("distributed", DASK_THREADS) if system == "dask" else ("starling", 1)
+    return importlib.import_module(package).Client(
+        n_workers=options.workers,
+        threads_per_worker=threads,
+        memory_limit=options.memory_limit or "auto",
+        dashboard_address=None,
+    )
 
 
 def measure(function: Callable[..., Answer], *args: object) -> tuple[Answer, float, float]:
@@ -122,14 +167,23 @@ def sum_over_cluster(figure: Callable[[psutil.Process], float]) -> float:
     return total
 
 
-def compare(results: dict[str, Results]) -> None:
-    (first, ours), *others = results.items()
-    for system, theirs in others:
-        for name in ours:
-            if not math.isclose(ours[name]["answer"], theirs[name]["answer"], rel_tol=1e-5):
-                sys.exit(f"{first} and {system} disagree on {name}")
-        ratios = [theirs[name]["seconds"] / ours[name]["seconds"] for name in ours]
-        print(f"{system} / {first}: geometric mean {statistics.geometric_mean(ratios):.2f}, least {min(ratios):.2f}")
+def compare(results: dict[str, Results]) -> bool:
+    """Prints the results, and their ratios to those of the first system. Returns true if all answers agree."""
+    first, reference = next(iter(results.items()))
+    agree = True
+    for system, jobs in results.items():
+        for name, job in jobs.items():
+            wrong = not math.isclose(reference[name]["answer"], job["answer"], rel_tol=1e-5)
+            if wrong:
+                agree = False
+                log(f"{first} and {system} disagree on {name}")
+            line = {"case": name_case(name), "system": system, "seconds": [job["seconds"]], "wrong": wrong}
+            note = f"the answer DIFFERS from that of {first}" if wrong else ""
+            print(json.dumps(line | {"usage": {"cpu_s": job["cpu_s"]}, "note": note}), flush=True)
+        if system != first:
+            ratios = [jobs[name]["seconds"] / reference[name]["seconds"] for name in jobs]
+            log(f"{system} / {first}: geometric mean {statistics.geometric_mean(ratios):.2f}, least {min(ratios):.2f}")
+    return agree
 
 
 if __name__ == "__main__":

@@ -142,7 +142,9 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
         }
     }
     if plan.quick {
-        eprint_line(format_args!("{BENCH}: --quick leaves out the workloads of compare.py"));
+        eprint_line(format_args!(
+            "{BENCH}: --quick leaves out the workloads of compare.py and the jobs on an object store"
+        ));
         return Ok(());
     }
     user_workloads::run(plan, peers, report)

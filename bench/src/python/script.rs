@@ -17,7 +17,7 @@ use crate::usage::ResourceUsage;
 const EXTRA_FIELDS: [&str; 8] =
     ["kernel_s", "nodes_s", "client_s", "others_s", "base_mb", "client_mb", "sent_mb", "written_mb"];
 
-/// Runs the script `name` of this folder. Fails if answers differ, or if Starling gave none.
+/// Runs the script at the path `name` within the crate. Fails if answers differ, or if Starling gave none.
 pub(super) fn run(
     bench: &'static str,
     name: &str,
@@ -28,7 +28,7 @@ pub(super) fn run(
     let directory = tempfile::tempdir()?;
     // `OwnedProcess` would hide its standard error. If this process dies, the script exits at its next write.
     let mut script = Command::new(interpreter(directory.path())?)
-        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("src/python").join(name))
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join(name))
         .args(options)
         .arg(format!("--only={}", plan.only.join(",")))
         .arg(format!("--workers={}", plan.workers))

@@ -17,5 +17,5 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
     peers::install(BENCH, &[PeerSystem::Dask]);
     let dask = if peers.contains(&PeerSystem::Dask) { ",dask" } else { "" };
     let options = [format!("--systems={STARLING}{dask}"), format!("--size={}", if plan.quick { 0.02 } else { 1.0 })];
-    script::run(BENCH, "compare_hosts.py", &options, plan, report)
+    script::run(BENCH, "src/python/compare_hosts.py", &options, plan, report)
 }

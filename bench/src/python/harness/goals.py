@@ -11,6 +11,7 @@ from workloads import GROUPS
 from .results import Result
 
 CASES = [group.name_case(function) for group in GROUPS for function in group.functions]
+UNTUNED = "notebooks,tutorials,analyses"
 
 
 @dataclass(frozen=True)
@@ -18,6 +19,7 @@ class Goal:
     """Lower bounds on the ratio of another system's value to Starling's, for the cases with a given name prefix."""
 
     prefix: str
+    """Several are separated by commas."""
     other: str
     mean_min: float = 0
     each_min: float = 0
@@ -34,10 +36,8 @@ GOALS = (
     Goal("everyday", "starling-off", mean_min=2.5, each_min=0.95),
     Goal("arrays", "dask", mean_min=2.5, each_min=1.3),
     Goal("earth", "dask", mean_min=6),
-    Goal("notebooks", "dask", mean_min=3.3, each_min=1.3),
-    Goal("notebooks", "threads", each_min=1),
-    Goal("tutorials", "dask", mean_min=3.3, each_min=1.3),
-    Goal("tutorials", "threads", each_min=1),
+    Goal(UNTUNED, "dask", mean_min=3.3, each_min=1.3),
+    Goal(UNTUNED, "threads", each_min=1),
     Goal("classics", "dask", mean_min=2.7, each_min=1.3),
     Goal("classics", "threads", each_min=0.9),
     Goal("futures-pipeline", "dask", each_min=1),
@@ -60,7 +60,7 @@ def format_goals(results: Iterable[Result]) -> str:
 
 def judge_goal(goal: Goal, results: Mapping[tuple[str, str], Result]) -> list[str]:
     """Returns the cells of a goal's table row, or an empty list if it has neither a bound nor a ratio."""
-    cases = [case for case in CASES if case.startswith(goal.prefix)]
+    cases = [case for case in CASES if case.startswith(tuple(goal.prefix.split(",")))]
     starling_results = [results[case, "starling"] for case in cases if (case, "starling") in results]
     ratios = {}
     for ours in starling_results:
