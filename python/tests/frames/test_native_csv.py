@@ -145,7 +145,10 @@ def test_compressed_files_in_a_store_do_not_show_their_options(tmp_path):
     assert "store.zip" not in starling.explain(total)
 
 
-@pytest.mark.parametrize("tail", ["1,x\n", "1,007,2\n1,1.50,2\n" * 30, "1,TRUE,2\n" * 40, '1,"x"y,2\n'])
+LITERAL_BLOCKS = [f"1,{word},2\n" * 40 for word in ("TRUE", "tRue", "fAlse", "iNf", "inFinity", "-iNf")]
+
+
+@pytest.mark.parametrize("tail", ["1,x\n", "1,007,2\n1,1.50,2\n" * 30, *LITERAL_BLOCKS, '1,"x"y,2\n'])
 def test_tasks_read_what_the_engine_refuses(tmp_path, caplog, tail):
     sizes = dd.read_csv(write(tmp_path, PLAIN + tail), blocksize=150, assume_missing=True).groupby("b").size()
     assert "rows.csv" in starling.explain(sizes)
