@@ -110,6 +110,7 @@ def _attach(_: types.ModuleType) -> None:
         lambda: open_clients.are_open, "tokenize_parquet", "_dask_compat.parquet_tokens.tokenize_parquet_read"
     )
     patching.attach_all({"merge_labels": _merge, "merge_meta": _merge_meta}, lambda: open_clients.are_open)
+    patching.attach_all({"pandas_divisions": _pandas_divisions}, lambda: open_clients.are_open and _is_engine_enabled())
     for key in ("blockwise_meta", "assign_meta", "reduction_meta"):
         patching.attach(key, _shared_meta)
 
@@ -122,6 +123,12 @@ def _merge_meta(by_dask: Callable[[Any], Any], merge: Any) -> Any:
     from starling._dask_compat.merge_meta import merge_meta
 
     return _shared_meta(functools.partial(merge_meta, by_dask), merge)
+
+
+def _pandas_divisions(by_dask: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    from starling._dask_compat.pandas_divisions import division_locations
+
+    return division_locations(by_dask, *args, **kwargs)
 
 
 def _merge(merge: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

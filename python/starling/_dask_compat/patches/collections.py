@@ -209,6 +209,13 @@ ROWS: Final[dict[str, Patch]] = {
         "self",
         since=(2025, 4),
     ),
+    "pandas_divisions": Patch(
+        f"{_FRAMES}.io.io:sorted_division_locations",
+        "finds the divisions of a sorted index without converting each label",
+        "`from_pandas` is slower",
+        "seq, npartitions, chunksize",
+        only_here=True,
+    ),
     "blockwise_meta": _shared_meta("_expr:Blockwise"),
     "assign_meta": _shared_meta("_expr:Assign"),
     "reduction_meta": _shared_meta("_reductions:ApplyConcatApply"),
