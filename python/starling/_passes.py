@@ -50,6 +50,14 @@ def hash_directly(lowered: Lowered) -> Graph:
     return hashing.hash_directly(lowered)
 
 
+def take_shortcuts(lowered: Lowered) -> Graph:
+    if sys.modules.get("dask.dataframe") is None or not frame_hooks.narrows_reads():
+        return lowered.graph
+    from starling._frames import task_shortcuts
+
+    return task_shortcuts.take_shortcuts(lowered)
+
+
 def find_updates_in_place(graph: TaskGraph, target: Target) -> None:
     if "zarr" in sys.modules:
         from starling._graph.in_place import updates_remote_array
@@ -90,7 +98,7 @@ def mark_partitions(graph: TaskGraph, target: Target) -> None:
         bag_partitions.mark_partitions(graph, target)
 
 
-LOWERING_PASSES: Final[tuple[LoweringPass, ...]] = (feed_reads, narrow_reads, hash_directly)
+LOWERING_PASSES: Final[tuple[LoweringPass, ...]] = (feed_reads, narrow_reads, hash_directly, take_shortcuts)
 """They follow `LAZY_LOWERING`, and precede the fingerprints of a journal. All are optional."""
 GRAPH_PASSES: Final = (
     Pass(look_up_futures),

@@ -18,7 +18,10 @@ from starling._dask_compat.expressions import InternalsChanged, import_private, 
 from starling._protocol.portable_functions import PortableFunction
 
 ArrowDatasetEngine: Final = import_private("dask.dataframe.io.parquet.arrow", "ArrowDatasetEngine")
+boundary_slice: Final = import_private("dask.dataframe.methods", "boundary_slice")
 concat_partitions: Final = import_private("dask.dataframe.core", "_concat")
+finalize_std: Final = import_private("dask.dataframe.groupby", "_finalize_std")
+finalize_var: Final = import_private("dask.dataframe.groupby", "_finalize_var")
 partitioning_index: Final = import_private("dask.dataframe.shuffle", "partitioning_index")
 shuffle_group: Final = import_private("dask.dataframe.shuffle", "shuffle_group")
 TARGETS: Final = "_partitions"

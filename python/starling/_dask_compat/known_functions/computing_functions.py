@@ -184,6 +184,17 @@ _register(
     "starling:to_arrow",
 )
 
+# Starling's shortcuts for functions of frames. Dask's own function is among their arguments.
+_register(
+    "starling:aggregate_with_shortcuts",
+    "starling:call_shortcut",
+    "starling:finalize_std",
+    "starling:finalize_var",
+    "starling:parse_times",
+    "starling:slice_sorted",
+    "starling:sort_by_index",
+)
+
 # Starling's runners of fused tasks. The functions of the first two are among their arguments, and those of the others
 # may be pickled.
 register(

@@ -26,6 +26,8 @@ from starling._frames.dtypes import NUMBERS, Dtype, Kind, can_hold_missing, dtyp
 from starling._frames.expressions import Expr, delayed_value, is_expr, ndim_of, operation_of, walk
 from starling._frames.settings import has_journal
 from starling._frames.tasks import step_tasks
+from starling._frames.tasks.shortcuts import call_shortcut
+from starling._frames.tasks.time_parser import parse_times
 from starling._frames.translate import accessors
 from starling._frames.translate.column import Column, Value, example_series, require_column
 from starling._frames.translate.frame import Frame
@@ -179,6 +181,8 @@ def _call_of(expr: Expr) -> _Call:
         require(isinstance(function, np.ufunc) and getattr(np, function.__name__, None) is function, no_rule(operation))
     else:
         function, args, kwargs = blockwise_call(expr)
+    if operation == "ToDatetime" and kwargs.get("format") and not has_journal():
+        function = partial(call_shortcut, parse_times, function)
     args = [delayed_value(item) if operation_of(item) == "_DelayedExpr" else item for item in args]
     slots = [i for i, item in enumerate(args) if is_expr(item)]
     inputs, constants = [args[i] for i in slots], [None if is_expr(item) else item for item in args]
