@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 from typing import Any, Final
 
-from starling._blocks.passes import join_unknown, rewrite_blocks
+from starling._blocks.passes import join_unknown, mirror_products, rewrite_blocks
 from starling._dask_compat import graphs
 from starling._dask_compat.lowered import Graph, Laziness, Lowered
 from starling._declines import note_decline
@@ -108,6 +108,7 @@ GRAPH_PASSES: Final = (
     Pass(check_disk_shuffles),
     Pass(inline_reads, is_optional=True),
     Pass(localize_rechunks, is_optional=True),
+    Pass(mirror_products, is_optional=True),
     # Shuffles need it, and all their stages must agree on the parts.
     Pass(split_outputs),
     Pass(find_exchanges),

@@ -22,6 +22,21 @@ _ALWAYS_JOINED_BYTES: Final = 1024 * 1024
 register_with_numpy(lambda: importlib.import_module("starling._blocks.rules"))
 
 
+def mirror_products(graph: TaskGraph, target: Target) -> None:
+    """Derives the blocks below the diagonal of a symmetric product from those above it."""
+    operations = {str(name).partition("-")[0] for name in graph.arrays}
+    if "transpose" not in operations or operations.isdisjoint(("matmul", "tensordot")):
+        return
+    if graph.saver.observes_tasks or graph.checkpoints or graph.retained or graph.earlier:
+        note_decline("a journal or a stage of a shuffle refers to the original tasks")
+    elif reason := settings.why_not_applied(graph.block_bytes):
+        note_decline(reason)
+    else:
+        from starling._blocks.symmetric_products import mirror_partial_sums
+
+        mirror_partial_sums(graph, target)
+
+
 def rewrite_blocks(graph: TaskGraph, target: Target) -> None:
     """Fuses the tasks of arrays, lets their workers apply the rules, and batches those that are still small."""
     if not graph.block_bytes:

@@ -29,6 +29,7 @@ OPTIONAL = [
     "find_updates_in_place",
     "inline_reads",
     "localize_rechunks",
+    "mirror_products",
     "rewrite_blocks",
     "join_halos",
     "join_unknown",
