@@ -24,8 +24,7 @@ register_with_numpy(lambda: importlib.import_module("starling._blocks.rules"))
 
 def mirror_products(graph: TaskGraph, target: Target) -> None:
     """Derives the blocks below the diagonal of a symmetric product from those above it."""
-    operations = {str(name).partition("-")[0] for name in graph.arrays}
-    if "transpose" not in operations or operations.isdisjoint(("matmul", "tensordot")):
+    if not may_have_symmetric_product(graph):
         return
     if graph.saver.observes_tasks or graph.checkpoints or graph.retained or graph.earlier:
         note_decline("a journal or a stage of a shuffle refers to the original tasks")
@@ -34,7 +33,12 @@ def mirror_products(graph: TaskGraph, target: Target) -> None:
     else:
         from starling._blocks.symmetric_products import mirror_partial_sums
 
-        mirror_partial_sums(graph, target)
+        mirror_partial_sums(graph, fusible_keys(graph, target))
+
+
+def may_have_symmetric_product(graph: TaskGraph) -> bool:
+    operations = {str(name).partition("-")[0] for name in graph.arrays}
+    return "transpose" in operations and not operations.isdisjoint(("matmul", "tensordot"))
 
 
 def rewrite_blocks(graph: TaskGraph, target: Target) -> None:

@@ -22,9 +22,7 @@ from starling._dask_compat.known_functions import known_name
 from starling._dask_compat.lazy_tasks import LazyTask, flatten_node
 from starling._declines import note_decline
 from starling._graph.culling import needed_nodes
-from starling._graph.fusion import fusible_keys
 from starling._graph.graph import Key, TaskGraph
-from starling._graph.target import Target
 from starling._protocol.portable_functions import PortableFunction
 
 _SUMS: Final = ("dask:_chunk_sum", "numpy:sum")
@@ -60,9 +58,9 @@ class _Call(NamedTuple):
     options: dict[str, object]
 
 
-def mirror_partial_sums(graph: TaskGraph, target: Target) -> None:
-    """Replaces `graph.nodes`."""
-    fusible = {key for key in fusible_keys(graph, target) if not graph.nodes[key].block_fusion}
+def mirror_partial_sums(graph: TaskGraph, fusible: set[Key]) -> None:
+    """Replaces `graph.nodes`. Only the `fusible` tasks may be dropped, or run as a part of another."""
+    fusible = {key for key in fusible if isinstance(node := graph.nodes[key], TASK_CLASSES) and not node.block_fusion}
     twins = _find_twins(graph, fusible - graph.outputs)
     if not twins:
         note_decline("no product has two triangles of blocks that mirror each other")

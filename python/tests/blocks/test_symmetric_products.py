@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 from block_runs import ANY_SIZE, compute, get, rewrite
 
+import starling
 from starling._blocks import settings, symmetric_products
 from starling._dask_compat.flat_tasks import flatten_task
 from starling._dask_compat.known_functions import known_name
@@ -114,6 +115,12 @@ def negate_in_place(block):
     assert block.flags.c_contiguous
     block *= -1
     return block
+
+
+def test_explain_counts_the_products_that_run():
+    a = da.from_array(VALUES, (4, 5))
+    with dask.config.set(ANY_SIZE):
+        assert f"matmul ({count_products(a @ a.T)})" in starling.explain(a @ a.T)
 
 
 def test_a_journal_keeps_the_original_tasks(monkeypatch):

@@ -18,7 +18,10 @@ from starling._blocks.explain.trials import Finding, Trials, Verdict
 from starling._blocks.graph.forms import Compiler
 from starling._blocks.graph.ordering import order_region
 from starling._blocks.graph.planning import FusionPlan, plan_fusion
+from starling._blocks.passes import may_have_symmetric_product
+from starling._blocks.symmetric_products import mirror_partial_sums
 from starling._dask_compat import graphs
+from starling._dask_compat.array_layers import find_arrays, merge_layers
 from starling._dask_compat.exchange import collect_cuts, select_bundle
 from starling._dask_compat.expression_arrays import has_expression_array
 from starling._dask_compat.lowered import unwrap_copy
@@ -40,6 +43,9 @@ def explain(collections: Sequence[Any]) -> str:
     if reason:
         return f"Python: everything\n  reason: {reason}"
     fusible = {key for key in graph.nodes if type(key) is tuple} if is_fusion_active() else set()
+    graph.arrays = find_arrays(merge_layers(collections))
+    if may_have_symmetric_product(graph):
+        mirror_partial_sums(graph, fusible)
     plan = plan_fusion(graph, fusible, Compiler())
     # Zeros cause warnings that the real blocks would not.
     with warnings.catch_warnings(), np.errstate(all="ignore"):
