@@ -101,13 +101,15 @@ def _byte_columns(strings: pa.Array | pa.ChunkedArray) -> np.ndarray | None:
     widths = np.diff(offsets)
     if not widths[0] or (widths != widths[0]).any():
         return None
-    return np.frombuffer(data, np.uint8)[offsets[0] : offsets[-1]].reshape(len(strings), -1).T.copy()
+    rows: np.ndarray = np.frombuffer(data, np.uint8)[offsets[0] : offsets[-1]].reshape(len(strings), -1)
+    return rows.T.copy()
 
 
 @PortableFunction
 def _read_fields(text: np.ndarray, tokens: list[str]) -> dict[str, Any] | None:
     """The values of each directive. Names count from 0, and offsets are in seconds."""
     fields: dict[str, Any] = {}
+    values: np.ndarray | int | None
     for token in tokens:
         if token in _NUMBERS:
             width, low, high = _NUMBERS[token]
@@ -156,7 +158,8 @@ def _read_offset(text: np.ndarray) -> np.ndarray | None:
     hours, minutes, is_west = _read_number(text[1:3], 0, 23), _read_number(text[-2:], 0, 59), text[0] == ord("-")
     if hours is None or minutes is None or not (is_west | (text[0] == ord("+"))).all():
         return None
-    return np.where(is_west, -60, 60) * (60 * hours + minutes)
+    seconds: np.ndarray = np.where(is_west, -60, 60) * (60 * hours + minutes)
+    return seconds
 
 
 @PortableFunction
