@@ -103,7 +103,8 @@ def to_csv(lazy: Any, context: Context) -> Observed:
     """The files are parsed, since sums of floats may differ in their last digits. `1.0` for `1` shows in the dtypes."""
     folder = Path(tempfile.mkdtemp(dir=context.folder))
     paths = lazy.to_csv(folder / "rows-*.csv", index=context.rng.random() < 0.7, na_rep="nan")
-    files = [pd.read_csv(path, skip_blank_lines=False) for path in paths]
+    header_rows = list(range(lazy.columns.nlevels if lazy.ndim == 2 else 1))
+    files = [pd.read_csv(path, header=header_rows, skip_blank_lines=False) for path in paths]
     return Observed({"files": files, "names": pd.Series([Path(path).name for path in paths])})
 
 
