@@ -44,7 +44,7 @@ def _from_boundaries(by_dask: ByDask, labels: pd.Index, npartitions: Any, chunks
     last = len(labels) - 1
     if not starts or starts[-1] == last:
         return None
-    # The types of the labels differ between Dask's releases. With a partition for each, it repeats only the last.
+    # Dask chooses the types of the labels. With a partition for each, it repeats only the last.
     divisions, _ = by_dask(labels.take([*starts, last]), chunksize=1)
     return divisions[:-1], [*starts, len(labels)]
 
@@ -61,6 +61,10 @@ def _first_rows(rows: int, npartitions: Any, chunksize: Any) -> list[int]:
 
 @functools.cache
 def _agrees_with(by_dask: ByDask) -> bool:
-    """False if the installed release cuts frames elsewhere."""
+    """False if the installed release cuts frames elsewhere, or if the types of its labels depend on the index."""
     labels = pd.RangeIndex(100, 123)
-    return all(_from_boundaries(by_dask, labels, *cut) == by_dask(labels, *cut) for cut in ((5, None), (None, 5)))
+    for cut in (5, None), (None, 5):
+        found, expected = _from_boundaries(by_dask, labels, *cut), by_dask(labels, *cut)
+        if found is None or found != expected or type(found[0][0]) is not type(expected[0][0]):
+            return False
+    return True

@@ -18,6 +18,8 @@ LABELS = {
     "times": pd.date_range("2020-01-01", periods=ROWS, freq="s"),
     "times around a change of clocks": pd.date_range("2020-10-24", periods=ROWS, freq="min", tz="Europe/Paris"),
 }
+CONVERTS_LABELS = type(by_dask(pd.Index([1, 2]), 1)[0][0]) is int
+"""Older releases of Dask take their divisions from the index as they are, and need no shortcut."""
 
 
 def find(labels, **cut):
@@ -38,8 +40,10 @@ def test_distinct_labels_are_cut_as_by_dask(kind):
     cuts += [{"chunksize": size} for size in (rng.randrange(3, 5000), ROWS, 2 * ROWS)]
     for cut in cuts:
         divisions, seen = find(labels, **cut)
-        assert repr(divisions) == repr(by_dask(labels, **cut))
-        assert seen < ROWS
+        expected = by_dask(labels, **cut)
+        assert repr(divisions) == repr(expected)
+        assert list(map(type, divisions[0])) == list(map(type, expected[0]))
+        assert (seen < ROWS) == CONVERTS_LABELS
 
 
 @pytest.mark.parametrize(

@@ -11,6 +11,7 @@ from typing import Any, Final
 import numpy as np
 from dask.core import flatten
 
+from starling import _fallbacks
 from starling._blocks import settings
 from starling._blocks.engine.lazy import Lazy
 from starling._blocks.explain.stand_ins import UNKNOWN, PersistedBlocks, stand_in_for
@@ -20,6 +21,7 @@ from starling._blocks.graph.ordering import order_region
 from starling._blocks.graph.planning import FusionPlan, plan_fusion
 from starling._blocks.passes import may_have_symmetric_product
 from starling._blocks.symmetric_products import mirror_partial_sums
+from starling._core import journal_hooks
 from starling._dask_compat import graphs
 from starling._dask_compat.array_layers import find_arrays, merge_layers
 from starling._dask_compat.exchange import collect_cuts, select_bundle
@@ -44,8 +46,9 @@ def explain(collections: Sequence[Any]) -> str:
         return f"Python: everything\n  reason: {reason}"
     fusible = {key for key in graph.nodes if type(key) is tuple} if is_fusion_active() else set()
     graph.arrays = find_arrays(merge_layers(collections))
-    if may_have_symmetric_product(graph):
-        mirror_partial_sums(graph, fusible)
+    if may_have_symmetric_product(graph) and journal_hooks.of_program() is journal_hooks.NO_JOURNAL:
+        with _fallbacks.optional("the pass mirror_products"):
+            mirror_partial_sums(graph, fusible)
     plan = plan_fusion(graph, fusible, Compiler())
     # Zeros cause warnings that the real blocks would not.
     with warnings.catch_warnings(), np.errstate(all="ignore"):

@@ -33,7 +33,10 @@ def slice_sorted(rows: Any, start: Any, stop: Any, includes_stop: bool) -> Any:
     low, high = _integer_key(start, rows.index), _integer_key(stop, rows.index)
     if low is None or high is None:
         return None
-    return rows.iloc[keys.searchsorted(low) : keys.searchsorted(high, "right" if includes_stop else "left")]
+    first = keys.searchsorted(low)
+    rows = rows.iloc[first : keys.searchsorted(high, "right")]
+    # Dask slices twice too. Before pandas 3, that decides whether an assignment to the result warns.
+    return rows if includes_stop else rows.iloc[: max(keys.searchsorted(high) - first, 0)]
 
 
 @PortableFunction

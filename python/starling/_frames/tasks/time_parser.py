@@ -101,8 +101,8 @@ def _byte_columns(strings: pa.Array | pa.ChunkedArray) -> np.ndarray | None:
     widths = np.diff(offsets)
     if not widths[0] or (widths != widths[0]).any():
         return None
-    rows: np.ndarray = np.frombuffer(data, np.uint8)[offsets[0] : offsets[-1]].reshape(len(strings), -1)
-    return rows.T.copy()
+    columns: np.ndarray = np.frombuffer(data, np.uint8)[offsets[0] : offsets[-1]].reshape(len(strings), -1).T.copy()
+    return columns
 
 
 @PortableFunction
