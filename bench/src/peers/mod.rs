@@ -73,6 +73,7 @@ impl PeerSystem {
                 "zarr==3.1.6",
                 // For the workloads of `bench python`.
                 "bottleneck==1.6.1",
+                "deflate==0.9.0",
                 "flox==0.11.2",
                 "h5netcdf==1.9.0",
                 "h5py==3.16.0",
