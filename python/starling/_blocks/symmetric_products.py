@@ -19,7 +19,7 @@ from starling._dask_compat.block_functions import is_toolz
 from starling._dask_compat.flat_tasks import FlatTask, Kind, Operand
 from starling._dask_compat.graphs import TASK_CLASSES, Task, TaskRef
 from starling._dask_compat.known_functions import known_name
-from starling._dask_compat.lazy_tasks import LazyTask, flatten_node
+from starling._dask_compat.lazy_tasks import expand_node, flatten_node
 from starling._declines import note_decline
 from starling._graph.culling import needed_nodes
 from starling._graph.graph import Key, TaskGraph
@@ -76,7 +76,7 @@ def mirror_partial_sums(graph: TaskGraph, fusible: set[Key]) -> None:
         if reader not in fusible:
             nodes.update({mirror.key: mirror for mirror in mirrors})
         elif mirrors:
-            nodes[reader] = Task.fuse(*mirrors, node.expand() if isinstance(node, LazyTask) else node, key=reader)
+            nodes[reader] = Task.fuse(*mirrors, expand_node(node), key=reader)
     graph.nodes = nodes
     graph.nodes = needed_nodes(graph)
 

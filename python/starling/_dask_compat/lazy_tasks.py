@@ -122,10 +122,15 @@ class ChainTask(LazyTask):
         return ChainTask(self.key, (merged, *later)) if later else merged
 
     def expand(self) -> GraphNode:
-        tasks = (task.expand() if isinstance(task, LazyTask) else task for task in self.tasks)
+        tasks = map(expand_node, self.tasks)
         graph = {self.key: Task.fuse(*tasks, key=self.fused_key())}
         fused: GraphNode = sys.modules["dask.array.optimization"]._optimize_slices(graph)[self.key]
         return fused
+
+
+def expand_node(node: GraphNode) -> GraphNode:
+    """Dask's form of a node that may be lazy. A lazy task within another would hide its calls from all passes."""
+    return node.expand() if isinstance(node, LazyTask) else node
 
 
 def fused_key_of(key: Any, steps: Sequence[Any]) -> Any:

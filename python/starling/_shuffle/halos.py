@@ -12,7 +12,7 @@ from typing import Final
 
 from starling._dask_compat.graphs import Alias, List, Task, TaskRef, dependents_of
 from starling._dask_compat.joins import Join
-from starling._dask_compat.lazy_tasks import LazyTask
+from starling._dask_compat.lazy_tasks import expand_node
 from starling._declines import OBSERVED_BY_JOURNAL, note_decline
 from starling._graph.fusion import fusible_keys
 from starling._graph.graph import Key, TaskGraph
@@ -55,7 +55,7 @@ def join_halos(graph: TaskGraph, target: Target) -> None:
                 selections[reader].append(Task(key, operator.getitem, TaskRef(joined), number))
     for reader, own in selections.items():
         node = nodes[reader]
-        nodes[reader] = Task.fuse(*own, node.expand() if isinstance(node, LazyTask) else node, key=reader)
+        nodes[reader] = Task.fuse(*own, expand_node(node), key=reader)
     graph.nodes = nodes
 
 

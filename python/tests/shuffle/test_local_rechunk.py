@@ -1,9 +1,11 @@
 """A rechunk on one machine reads its sources whole."""
 
+import dask
 import dask.array as da
 import numpy as np
 import pytest
 
+from starling._blocks.settings import why_not_applied
 from starling._dask_compat.releases import schedules_expressions
 from starling._graph import pipeline
 from starling._graph.target import Target
@@ -57,6 +59,19 @@ def test_a_rechunk_that_may_spill_stays_an_exchange(client, graphs, monkeypatch)
     monkeypatch.setattr(Target, "local_worker_memory", lambda _: 4 * VALUES.nbytes)
     assert rows().rechunk((-1, 256)).sum().compute(scheduler=client) == VALUES.sum()
     assert graphs[-1].exchanges
+
+
+@pytest.mark.skipif(bool(why_not_applied(2**30)), reason="these releases have no fast blocks")
+def test_the_lazy_steps_after_an_exchange_are_native(client, graphs, monkeypatch):
+    monkeypatch.setattr(Target, "local_worker_memory", lambda _: 1)
+    source = da.ones((1024, 2048), chunks=(16, -1))
+    with dask.config.set({"array.rechunk.method": "p2p"}):
+        total = (source.rechunk((-1, 64)) * 3 + source[0]).sum(axis=0)
+    np.testing.assert_array_equal(total.compute(scheduler=client), np.full(2048, 4096.0))
+    graph = graphs[-1]
+    readers = {key for key, node in graph.nodes.items() if any("bundle" in str(name) for name in node.dependencies)}
+    assert len(readers) == 32
+    assert readers <= graph.native
 
 
 def test_a_rechunk_of_which_little_is_needed_stays_an_exchange(client, graphs):

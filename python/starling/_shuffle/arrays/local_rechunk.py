@@ -21,7 +21,7 @@ from starling._dask_compat.exchange import bundle_of, writes_of
 from starling._dask_compat.flat_tasks import Kind
 from starling._dask_compat.fused_tasks import last_step, without_last_step
 from starling._dask_compat.graphs import TASK_CLASSES, Alias, GraphNode, Task, TaskRef, dependents_of
-from starling._dask_compat.lazy_tasks import ChainTask, LazyTask, flatten_node
+from starling._dask_compat.lazy_tasks import ChainTask, expand_node, flatten_node
 from starling._declines import note_decline
 from starling._graph.culling import needed_nodes
 from starling._graph.fusion import fusible_keys
@@ -126,7 +126,7 @@ class _Rewriter:
         for read, bundles in reads.items():
             cuts = [_cut_task(bundle, exchange, views, boxes) for bundle, exchange in bundles.items()]
             node = self.nodes[read]
-            self.nodes[read] = Task.fuse(*cuts, node.expand() if isinstance(node, LazyTask) else node, key=read)
+            self.nodes[read] = Task.fuse(*cuts, expand_node(node), key=read)
 
     def _find_boxes(self, exchanges: Sequence[_Exchange]) -> dict[Key, Mapping[int, Box]] | None:
         """The pieces of each write, by their parts. `None` if some are not needed, which an exchange would drop."""
