@@ -47,8 +47,8 @@ _COMPRESSED_EXTENSIONS: Final = (".gz", ".bz2", ".xz", ".zst")
 """The engine decompresses the files with these extensions, in any case, and no others."""
 _SAMPLE_ROWS: Final = 20
 _ISO_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d([ T]\d\d:\d\d:\d\d(\.\d+)?)?")
-_LITERAL_WORD: Final = "(?i)^(true|false|inf(inity)?)$"
-"""pandas infers booleans or floats from these words, and Dask converts those to strings."""
+_LITERAL_WORDS: Final = "'true', 'false', 'inf', 'infinity'"
+"""pandas infers booleans or floats from these words in any case, and Dask converts those to strings."""
 _UNCHANGED_WORDS: Final = "'True', 'False', 'inf'"
 
 _refused: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
@@ -185,7 +185,8 @@ def _field(name: str, dtype: Dtype, read: CsvRead, label: Any, sample: list[str]
 def _without_literals(text: str) -> str:
     """Fails for a number or a boolean. If a block has only such values, Dask gives `7.0` for `007`."""
     refusal = f"CAST(CAST(concat({text}, ' is a literal among text') AS BIGINT) AS VARCHAR)"
-    is_word = f"regexp_like({text}, '{_LITERAL_WORD}') AND {text} NOT IN ({_UNCHANGED_WORDS})"
+    is_short = f"octet_length({text}) <= {len('infinity')}"
+    is_word = f"{is_short} AND lower({text}) IN ({_LITERAL_WORDS}) AND {text} NOT IN ({_UNCHANGED_WORDS})"
     is_literal = f"CASE WHEN {text} < ':' THEN TRY_CAST(btrim({text}) AS DOUBLE) IS NOT NULL ELSE {is_word} END"
     return f"(CASE WHEN {is_literal} THEN {refusal} ELSE {text} END)"
 
