@@ -133,6 +133,12 @@ def expand_node(node: GraphNode) -> GraphNode:
     return node.expand() if isinstance(node, LazyTask) else node
 
 
+def expand_with_key(node: GraphNode) -> GraphNode:
+    """For a node that others refer to within a fused task. An expanded chain has the key that Dask would give it."""
+    expanded = expand_node(node)
+    return expanded if expanded.key == node.key else expanded.substitute({}, key=node.key)
+
+
 def fused_key_of(key: Any, steps: Sequence[Any]) -> Any:
     """The key that Dask gives to a chain of tasks with these keys, which ends with `key`."""
     if type(key) is not tuple:

@@ -9,7 +9,7 @@ from typing import Any, Final
 from starling._dask_compat.exchange import bundle_of, writes_of
 from starling._dask_compat.graphs import Alias, Task
 from starling._dask_compat.joins import Join
-from starling._dask_compat.lazy_tasks import expand_node
+from starling._dask_compat.lazy_tasks import expand_with_key
 from starling._graph.fusion import fusible_keys
 from starling._graph.graph import Item, Key, TaskGraph
 from starling._graph.splitting import selection_of
@@ -49,7 +49,7 @@ def inline_reads(graph: TaskGraph, target: Target) -> None:
         # Dask may have fused a read with any function after it. All have the same part, and so one partition.
         if facts.may_join(reads.intersection(steps), key, Join.CHAIN):
             tasks = *map(result.pop, steps), nodes[key]
-            result[key] = Task.fuse(*map(expand_node, tasks), key=key)
+            result[key] = Task.fuse(*map(expand_with_key, tasks), key=key)
     graph.nodes = result
 
 

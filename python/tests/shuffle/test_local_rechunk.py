@@ -93,3 +93,11 @@ def test_random_rechunks_keep_their_values(client, graphs, monkeypatch):
                 expected = expected[::-1, 1:]
         np.testing.assert_array_equal(array.compute(scheduler=client, optimize_graph=rng.random() < 0.7), expected)
     assert not schedules_expressions() or sum(bool(graph.whole_outputs) for graph in graphs) >= 10
+
+
+def test_a_lazy_chain_that_reads_an_exchange_joins_its_consumer(client, graphs, monkeypatch):
+    monkeypatch.setattr(Target, "local_worker_memory", lambda _: 1)
+    columns = da.ones((1024, 2048), chunks=(16, -1)).rechunk((-1, 64), method="p2p")[1:]
+    result = da.concatenate([columns + da.arange(2048, chunks=64), da.zeros((1, 2048), chunks=64)]).max(axis=0)
+    np.testing.assert_array_equal(result.compute(scheduler=client), np.arange(1, 2049))
+    assert graphs[-1].exchanges
