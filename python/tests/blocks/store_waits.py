@@ -658,7 +658,9 @@ def test_a_reused_buffer_keeps_its_values_during_a_later_read(store, kind, nativ
             doubled = Task(None, operator.getitem, doubled, "block")
         tasks[name, row, 0] = Task((name, row, 0), operator.sub, doubled, read)
     difference = da.Array(tasks, name, ((1,) * len(VALUES), (400,)), meta=VALUES[:0])
-    with dask.config.set({"starling.native": native} | ANY_SIZE):
+    if kind != "dict":
+        expect_overlap(store)
+    with dask.config.set({"starling.native": native} | ANY_SIZE), dask.annotate(speculative=False):
         np.testing.assert_array_equal(difference.compute(), VALUES)
     assert (most_in_flight(store) > 1) == (kind != "dict")
 
