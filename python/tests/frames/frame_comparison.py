@@ -108,10 +108,13 @@ def _difference_despite(actual: Any, expected: Any, allowed: set[Exemption]) -> 
     if Exemption.OBJECT_LABELS in allowed and all(isinstance(it, pd.DataFrame) for it in (actual, expected)):
         # Labels that were selected from mixed ones stay objects in pandas, but not in Dask.
         actual, expected = (it.set_axis(_infer_labels(it.columns), axis=1) for it in (actual, expected))
+    are_empty = all(isinstance(side, CONTAINERS) and not len(side) for side in (actual, expected))
+    if Exemption.EMPTY_INDEX_NAME in allowed and are_empty and _has_index_named_as_column(expected):
+        # Only without rows does pandas' merge with `right_index` take the index of the right side.
+        expected = expected.reset_index(drop=True)
     if Exemption.DOUBLE_MEAN in allowed:
         # Dask's mean of `float32` is a double.
         actual, expected = _with_floats(actual, "float32"), _with_floats(expected, "float32")
-    are_empty = all(isinstance(side, CONTAINERS) and not len(side) for side in (actual, expected))
     if Exemption.EMPTY_LATE_BLANKS in allowed and are_empty:
         # Dask's tasks raise. If no row can pass a filter, the engine reads none, and has the dtypes of the sample.
         return None if _names(actual) == _names(expected) else f"{_names(actual)} instead of {_names(expected)}"
@@ -123,6 +126,10 @@ def _difference_despite(actual: Any, expected: Any, allowed: set[Exemption]) -> 
         # Integers stay integers if a filter drops the rows with blanks before the engine looks at them.
         actual, expected = _with_floats(actual, "int64"), _with_floats(expected, "int64")
     return difference_in_any_order(actual, expected)
+
+
+def _has_index_named_as_column(data: Any) -> bool:
+    return isinstance(data, pd.DataFrame) and data.index.name in list(data.columns)
 
 
 def _with_wide_integers(empty: Any) -> Any:

@@ -19,6 +19,7 @@ class Exemption(enum.Enum):
     COLUMN_ORDER = "the columns have another order than in pandas"
     OBJECT_LABELS = "pandas keeps labels as objects"
     EMPTY_NARROW_KEYS = "an empty result has wider integers than in pandas"
+    EMPTY_INDEX_NAME = "pandas names the index of an empty result after a column"
     EMPTY_LATE_BLANKS = "an empty result has the dtypes of a CSV file's sample"
     LATE_BLANKS = "integers for floats, where a filter drops the late blanks of a CSV file"
 

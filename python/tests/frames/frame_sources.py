@@ -132,6 +132,9 @@ def sources_with_unknown_categories(data: pd.DataFrame, folder: Path, rng: rando
     (folder := folder / "categories").mkdir()
     for number in range(5):
         rows = data[number * 8 :][:8]
+        if rows.s.isna().all():
+            # Dask cannot concatenate its categories with strings.
+            rows = rows.assign(s=rows.s.fillna("a", limit=1))
         rows.to_csv(folder / f"{number}.csv", index=False)
         rows = rows.astype(dict.fromkeys(["s", "word"], "category") | {"same": pd.CategoricalDtype([*"qrp"])})
         rows.to_parquet(folder / f"{number}.parquet", index=False)
