@@ -17,6 +17,8 @@ from starling._sql.arrow_exchange import as_partition
 
 ROW_BITS: Final = 36
 """A row's position is an integer: its partition number in the high bits, and its row number in this many low bits."""
+UNBOXED: Final = 0.0
+"""The `meta` of a scalar that is any of Python's numbers. Workers of earlier releases give NumPy's for it."""
 
 
 class MetaMismatch(Exception):
@@ -104,6 +106,8 @@ def to_pandas(table: pa.Table, shape: Shape) -> Any:
     arrays = [_values(table.column(i), dtype) for i, dtype in enumerate([*shape.dtypes, *shape.index_dtypes])]
     if shape.row_labels is not None:
         return pd.Series(np.concatenate(arrays), shape.row_labels, name=meta.name)
+    if type(meta) is type(UNBOXED):
+        return pd.Series(arrays[0]).item()
     if not isinstance(meta, (pd.DataFrame, pd.Series)):
         value = pd.Series(arrays[0]).iloc[0]
         return int(value) if type(meta) is int else value

@@ -7,7 +7,7 @@ from typing import Any
 
 import pandas as pd
 
-from starling._frames.convert import Shape
+from starling._frames.convert import UNBOXED, Shape
 from starling._frames.decline import Decline, require, unsupported_layout
 from starling._frames.dtypes import Kind
 from starling._frames.expressions import REDUCTIONS, Expr, divisions_of, ndim_of, operation_of, walk
@@ -58,6 +58,8 @@ def make_fragment(translate: Translator, expr: Expr, is_result: bool) -> Fragmen
         index = []
     labels = reduced_labels(expr) if reduces_frame else None
     meta = 0 if operation_of(expr) == "Len" else expr._meta
+    if not ndim_of(expr) and values[0].is_unboxed and type(meta) is not int:
+        meta = UNBOXED
     if operation_of(expr) == "GetCategories":
         require(is_result, "categories that tasks read")
         meta = tuple(expr.operand("columns"))

@@ -71,6 +71,8 @@ class Column:
     is_scalar: bool = False
     constant: Any = None
     """The Python value of a literal."""
+    is_unboxed: bool = False
+    """True for a computed scalar that is a Python number in Dask's tasks, and so has no width of its own."""
 
     def __post_init__(self) -> None:
         require(len(self.sql) <= _SQL_LENGTH_MAX, "an expression of this length")
@@ -93,6 +95,10 @@ class Column:
     def has_fixed_dtype(self) -> bool:
         """False if the dtype depends on the data: the minimum of integers is a float if there are no rows."""
         return not self.may_be_null or can_hold_missing(self.dtype)
+
+    @property
+    def is_python_number(self) -> bool:
+        return self.is_unboxed or type(self.constant) in (bool, int, float)
 
     @property
     def without_nan(self) -> str:
@@ -200,6 +206,8 @@ def _example(column: Column) -> Any:
     if column.constant is not None:
         return column.constant
     series = example_series(column.dtype)
+    if column.is_unboxed:
+        return series.item()
     return series.iloc[0] if column.is_scalar else series
 
 

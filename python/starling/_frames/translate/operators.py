@@ -112,8 +112,10 @@ def _comparable(left: Column, right: Column) -> tuple[Column, Column]:
             # Beside a nullable dtype, NaN is not missing.
             has_nan = any(is_numpy(item.dtype) and item.may_be_missing for item in (left, right))
             require(not has_nan, "a comparison of a nullable dtype with floats that may be NaN")
+        is_exact = left.is_python_number and right.is_python_number and len(kinds) > 1
+        require(not is_exact, "a comparison of Python's integer with its float")
         # pandas treats a NumPy scalar as weakly typed in arithmetic, but not in comparisons.
-        is_weak = not any(item.is_scalar and type(item.constant) not in (int, float) for item in (left, right))
+        is_weak = all(item.is_python_number for item in (left, right) if item.is_scalar)
         common = dtype_in_pandas(operator.add, left, right)
         require(is_weak or common == FLOAT64, "a comparison of float32 with a NumPy scalar")
         return cast(left, common), cast(right, common)

@@ -14,7 +14,7 @@ import pyarrow as pa
 from starling._frames.convert import Shape, to_pandas
 from starling._frames.decline import UNKNOWN_CATEGORIES, Decline, require
 from starling._frames.dtypes import Dtype, Kind, dtypes_of, has_unknown_categories, kind_of, labels_of, same_dtype
-from starling._frames.expressions import Expr, options_of
+from starling._frames.expressions import Expr, ndim_of, options_of
 from starling._frames.translate import operators
 from starling._frames.translate.categories import (
     CASES_MAX,
@@ -76,6 +76,8 @@ def _categorize(translate: Translator, expr: Expr) -> Frame:
 
 def _conversions(expr: Expr) -> dict[Any, Any]:
     """The argument of `astype` for each column that it changes."""
+    if not ndim_of(expr):
+        return {}
     dtypes = expr.operand("dtypes")
     return dict(dtypes) if hasattr(dtypes, "keys") else dict.fromkeys(labels_of(expr._meta), dtypes)
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 import numpy as np
 
 from starling._frames.decline import Code, Reason, require
-from starling._frames.dtypes import INT64, Kind, is_numpy, kind_of
+from starling._frames.dtypes import INT64, NUMBERS, Kind, is_numpy, kind_of
 from starling._frames.expressions import REDUCTIONS, Expr, operation_of, options_of, walk
 from starling._frames.translate import sql
 from starling._frames.translate.aggregate_functions import (
@@ -19,7 +19,7 @@ from starling._frames.translate.aggregate_functions import (
     has_rounding_error,
     label_of_extreme,
 )
-from starling._frames.translate.column import Column, cast, require_column
+from starling._frames.translate.column import Column, cast, example_series, require_column
 from starling._frames.translate.frame import Frame, SortKey
 from starling._frames.translate.translator import Translator, lookup, rule, special_rule
 
@@ -68,12 +68,21 @@ def reduced_labels(expr: Expr) -> Any:
 @rule(*REDUCTIONS)
 def _reduce(translate: Translator, expr: Expr) -> Frame:
     row = reduce_to_row(translate, expr)
-    return _scalar(row) if expr.frame.ndim == 1 else _transpose(translate, expr, row)
+    if expr.frame.ndim == 2:
+        return _transpose(translate, expr, row)
+    is_extreme = operation_of(expr) in ("Min", "Max")
+    return _scalar(row, is_unboxed=is_extreme and _unboxes_extremes(require_column(row.columns[0])))
 
 
-def _scalar(row: Frame) -> Frame:
+def _unboxes_extremes(column: Column) -> bool:
+    """If bottleneck is installed, pandas gives the extremes of some dtypes as Python's numbers."""
+    return column.kind in NUMBERS and type(example_series(column.dtype).max()) in (int, float)
+
+
+def _scalar(row: Frame, is_unboxed: bool = False) -> Frame:
     column = require_column(row.columns[0])
-    return Frame(None, (replace(column, sql=f"(SELECT {column.sql} {row.from_clause()})", is_scalar=True),))
+    subquery = f"(SELECT {column.sql} {row.from_clause()})"
+    return Frame(None, (replace(column, sql=subquery, is_scalar=True, is_unboxed=is_unboxed),))
 
 
 def _transpose(translate: Translator, expr: Expr, row: Frame) -> Frame:
@@ -135,4 +144,5 @@ def _count_rows(translate: Translator, expr: Expr) -> Frame:
     if operation_of(expr) == "Size" and expr.frame.ndim == 2:
         require(len(expr.frame.columns), "the size of a frame without columns")
         count = replace(count, sql=f"({count.sql} * {len(expr.frame.columns)})")
-    return _scalar(translate.select(Frame(None, (count,)), translate.input(rows).from_clause(), is_costly=True))
+    row = translate.select(Frame(None, (count,)), translate.input(rows).from_clause(), is_costly=True)
+    return _scalar(row, is_unboxed=True)

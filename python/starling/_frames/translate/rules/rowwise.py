@@ -78,9 +78,9 @@ def _elementwise(translate: Translator, expr: Expr, function: Callable[..., Colu
         (frame, operand) for frame, operand in zip(frames, operands, strict=True) if frame.relation is not None
     ]
     if not non_scalars:
-        return Frame(
-            None, (replace(function(*(require_column(frame.columns[0]) for frame in frames)), is_scalar=True),)
-        )
+        scalars = [require_column(frame.columns[0]) for frame in frames]
+        is_unboxed = all(scalar.is_python_number for scalar in scalars)
+        return Frame(None, (replace(function(*scalars), is_scalar=True, is_unboxed=is_unboxed),))
     first = non_scalars[0][0]
     for frame, operand in non_scalars:
         require(frame.is_aligned_with(first) and operand.ndim == expr.ndim, _ALIGNMENT)
@@ -139,6 +139,7 @@ def _clip(translate: Translator, expr: Expr) -> Frame:
 
 @row_wise_rule("AsType")
 def _as_type(translate: Translator, expr: Expr) -> Frame:
+    require(ndim_of(expr), "astype of a scalar")
     dtypes = expr.operand("dtypes")
     return _by_column(translate, expr, operators.as_type, dict(dtypes) if hasattr(dtypes, "keys") else dtypes)
 
