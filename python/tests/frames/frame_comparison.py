@@ -8,7 +8,7 @@ import pandas as pd
 from frame_exemptions import Exemption, applied
 
 DOUBLE_TOLERANCE = 1e-9
-TOLERANCES = {"float32": 1e-4, "float64": DOUBLE_TOLERANCE, "Float64": DOUBLE_TOLERANCE}
+TOLERANCES = {"float32": 1e-4} | dict.fromkeys(["float64", "Float64", "double[pyarrow]"], DOUBLE_TOLERANCE)
 """Sums of floats depend on the order of their terms."""
 CONTAINERS = (pd.DataFrame, pd.Series, pd.Index)
 
