@@ -18,10 +18,12 @@ import pytest
 import xarray as xr
 import zarr
 from block_runs import ANY_SIZE
+from dask._task_spec import Task
 from slow_store import CLOSE, RESET, SlowStore, s3_options
 from waiting import until
 
 from starling import Client, get_worker
+from starling._worker.stalled_requests import hedging
 from starling._worker.store_waits import gates, waiting
 
 pytestmark = pytest.mark.filterwarnings("ignore::PendingDeprecationWarning:rioxarray")
@@ -232,6 +234,28 @@ def test_a_read_without_surplus_is_not_repeated(store):
     with pytest.raises(aiohttp.ServerDisconnectedError):
         check_sum(array)
     assert len(store.requests) <= 2
+
+
+def test_a_read_is_repeated_if_the_copy_of_another_may_have_caused_its_drop(client, store):
+    client.submit(lambda: setattr(hedging, "_budget", hedging.CopyBudget()), pure=False).result()
+    remote = open_array(store)
+    released = threading.Event()
+
+    def serve_with_a_stalled_original(request):
+        counts = attempts(store)
+        if request.path.endswith("c/0/0") and counts[request.path] == 1:
+            released.wait(60)
+        # aiohttp makes the second attempt by itself.
+        return request.path.endswith("c/1/0") and counts[request.path] <= 2 and CLOSE
+
+    store.intercept = serve_with_a_stalled_original
+    reads = [Task(None, da.core.getter, remote, (row,)) for row in (0, 1)]
+    try:
+        total = client.get({"total": Task("total", np.add, *reads)}, "total")
+    finally:
+        released.set()
+    np.testing.assert_array_equal(total, VALUES[0] + VALUES[1])
+    assert [attempts(store)[f"data/x/c/{row}/0"] for row in (0, 1)] == [2, 3]
 
 
 def test_a_dropped_request_does_not_make_a_file_missing(client, store):

@@ -135,10 +135,10 @@ def test_a_pause_may_be_a_date():
 
 def test_a_drop_at_dasks_number_stands_once_other_slots_have_had_time_to_fall_back():
     retries = throttling.Retries()
-    assert retries.after_drop(0, has_seen_surplus=True, has_other_slots=False)
-    assert retries.after_drop(1, has_seen_surplus=False, has_other_slots=False) is None
-    assert retries.after_drop(1, has_seen_surplus=False, has_other_slots=True)
-    assert retries.after_drop(300, has_seen_surplus=False, has_other_slots=True) is None
+    assert retries.after_drop(0, has_seen_surplus=True, has_other_load=False)
+    assert retries.after_drop(1, has_seen_surplus=False, has_other_load=False) is None
+    assert retries.after_drop(1, has_seen_surplus=False, has_other_load=True)
+    assert retries.after_drop(300, has_seen_surplus=False, has_other_load=True) is None
 
 
 def test_settings_that_cannot_be_read_cost_only_speed(monkeypatch):

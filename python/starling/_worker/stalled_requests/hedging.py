@@ -110,6 +110,7 @@ async def _race(
                 copy.cancel()
             elif _may_copy(source) and _budget.try_spend(silent_seconds):
                 _logger.info("a read has received nothing for %.1f s: sending it again", silent_seconds)
+                requests.note_copy()
                 running.add(_send(request, _copies))
                 sent_at = time.monotonic()
                 backoff *= _BACKOFF_FACTOR

@@ -69,6 +69,8 @@ class Gate:
         # It falls below Dask's number only if the host has refused that too.
         self._limit = limits.REQUESTS_MAX
         self._responses_at_limit = 0
+        # The copy of a stalled read has no ticket, and the host may work on the loser of the two for long.
+        self.has_seen_copy = False
 
     def tasks_max(self) -> int:
         """The number of tasks that may wait for this host."""

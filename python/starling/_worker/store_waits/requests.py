@@ -96,8 +96,11 @@ class _Request:
         if self.overload is None or not waiting.may_repeat(self._group, self._source, self._writes):
             return None
         has_seen_surplus = self.ticket.has_seen_surplus
-        has_other_slots = not has_seen_surplus and limits.may_overlap() and _has_other_slots()
-        return self._retries.after_drop(time.monotonic(), has_seen_surplus, has_other_slots)
+        has_other_load = not has_seen_surplus and self._may_have_other_load()
+        return self._retries.after_drop(time.monotonic(), has_seen_surplus, has_other_load)
+
+    def _may_have_other_load(self) -> bool:
+        return self.gate.has_seen_copy or (limits.may_overlap() and _has_other_slots())
 
 
 class _Semaphore:
@@ -272,6 +275,12 @@ def allows_copy(in_flight: int) -> bool:
     if request.is_retry or host.pause_seconds():
         return False
     return in_flight == 1 or in_flight < limits.slot_share(host.is_cloud)
+
+
+def note_copy() -> None:
+    """For code within a request."""
+    if (request := _current.get()) is not None:
+        request.gate.has_seen_copy = True
 
 
 def _retry_after_of(error: Exception) -> str | None:

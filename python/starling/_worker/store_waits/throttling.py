@@ -58,13 +58,13 @@ class Retries:
         seconds = next(self._delays, None)
         return None if seconds is None else seconds * random.SystemRandom().uniform(0.5, 1.5)
 
-    def after_drop(self, now: float, has_seen_surplus: bool, has_other_slots: bool) -> float | None:
-        """The surplus of other slots is not known here, and may have caused a drop as well."""
+    def after_drop(self, now: float, has_seen_surplus: bool, has_other_load: bool) -> float | None:
+        """The surplus of other slots, and the copies of stalled reads, pass no gate here and may cause a drop too."""
         if self._first_drop_at is None:
             self._first_drop_at = now
         if has_seen_surplus:
             return self.after_refusal() or _DELAYS_SECONDS[0]
-        if has_other_slots and now - self._first_drop_at < _SETTLE_SECONDS:
+        if has_other_load and now - self._first_drop_at < _SETTLE_SECONDS:
             return self.after_refusal()
         return None
 
