@@ -12,7 +12,6 @@ import json
 import os
 import socket
 import struct
-import sys
 import threading
 import time
 from collections import Counter
@@ -20,6 +19,7 @@ from collections.abc import Callable, Mapping
 from types import FrameType
 from typing import Any, Final, TypeAlias
 
+from starling._core.thread_frames import current_frames
 from starling._protocol import call_format, main_thread, wire
 from starling._protocol.wire import Connection
 from starling._worker import stack_history, unneeded_tasks
@@ -79,7 +79,7 @@ def sample(functions: RunningFunctions, seconds: float, only: int | None = None)
 
 def _sample_once(functions: RunningFunctions, stacks: Stacks) -> None:
     # No frame may outlive this function, since it would keep the values of its task in memory.
-    frames = sys._current_frames()
+    frames = current_frames()
     for thread, function in functions.items():
         name = call_format.name_of(function)
         stack = (name, _frame_names(frames.get(main_thread.executing_thread(thread))))

@@ -21,6 +21,7 @@ from types import FrameType
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from starling._core.task_context import functions_by_thread
+from starling._core.thread_frames import current_frames
 from starling._protocol import call_format, main_thread, task_keys
 from starling._settings.config import setting_without_import
 
@@ -111,7 +112,7 @@ def _running_tasks() -> Iterator[tuple[int, Any, Any, _Stack]]:
     for thread, function in list(functions_by_thread.items()):
         key, step = task_keys.running_keys(thread)
         if key is not None and key != task_keys.HIDDEN:
-            stack = _stack_of(sys._current_frames().get(main_thread.executing_thread(thread)))
+            stack = _stack_of(current_frames().get(main_thread.executing_thread(thread)))
             # The task may have ended meanwhile. A function that is written in C has no frame.
             if functions_by_thread.get(thread) is function:
                 yield thread, key, step, stack or ((call_format.name_of(function), "<built-in>", 0, 0),)

@@ -22,6 +22,7 @@ from starling import _os, errors
 from starling._clusters.deploy.companion import Companion
 from starling._core import kernel_library, open_clients, task_context, task_options, thread_context
 from starling._core.task_context import functions_by_thread
+from starling._core.thread_frames import current_frames
 from starling._protocol import pinned_results, wire
 from starling._protocol.wire import Connection, Frame, Received
 from starling._worker import events, input_cache, profiler, slot, task_threads
@@ -317,7 +318,7 @@ class ThreadSlot(slot.Slot):
 
 def _blocked_threads() -> set[int]:
     """The threads that wait for a thread, condition, event, queue or `concurrent.futures.Future`."""
-    return {thread for thread, frame in sys._current_frames().items() if frame.f_globals is vars(threading)}
+    return {thread for thread, frame in current_frames().items() if frame.f_globals is vars(threading)}
 
 
 def _after_fork() -> None:

@@ -14,6 +14,7 @@ from types import FrameType
 from typing import Any, Final
 
 from starling._core.task_context import functions_by_thread
+from starling._core.thread_frames import current_frames
 from starling._dask_compat import running_nodes
 from starling._protocol import call_format, main_thread, task_keys, unneeded
 
@@ -52,7 +53,7 @@ def stop_after_call(running: Mapping[int, int], number: int) -> dict[str, Any] |
 
 def _stack_of(thread: int) -> list[FrameType]:
     """Outermost first. The frames of a call that has borrowed the main thread follow those of the task's own."""
-    innermost = sys._current_frames()
+    innermost = current_frames()
     frames: list[FrameType] = []
     for each in dict.fromkeys([thread, main_thread.executing_thread(thread)]):
         frames += reversed(list(_frames_of_task(innermost.get(each))))

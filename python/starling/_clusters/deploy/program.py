@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 import cloudpickle
 
+from starling._core.thread_frames import current_frames
 from starling._protocol.call_format import StandIn
 from starling._settings.nodes import LOCAL_DIRECTORY as LOCAL_DIRECTORY
 
@@ -82,7 +83,7 @@ def _is_in_main_guard(script: str) -> bool:
     """True if the main thread is currently inside the script's `if __name__ == "__main__":` block."""
     import ast
 
-    frame, line = sys._current_frames().get(threading.main_thread().ident or 0), None
+    frame, line = current_frames().get(threading.main_thread().ident or 0), None
     while frame is not None:
         if frame.f_code.co_name == "<module>" and frame.f_globals.get("__name__") == "__main__":
             line = frame.f_lineno if frame.f_globals.get("__file__") == script else line

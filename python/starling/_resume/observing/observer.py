@@ -13,6 +13,7 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from starling._core import task_context
+from starling._core.thread_frames import current_frames
 from starling._protocol import main_thread
 from starling._resume.observing import stamps
 from starling._resume.observing.accesses import CONNECTION, Accesses
@@ -241,7 +242,7 @@ def _report_from_helper_thread(
     frame: FrameType | None, is_worker: bool, action: str, name: str, details: tuple[Any, ...]
 ) -> None:
     """Such a thread, as Zarr's, works for one of the running tasks. In a client, it may also be the script's."""
-    tasks, frames = _possible_owners(), sys._current_frames()
+    tasks, frames = _possible_owners(), current_frames()
     # This frame would refer to itself, and so keep the tasks' variables and their open files.
     del frames[threading.get_ident()]
     for thread, task in tasks:

@@ -1,0 +1,18 @@
+"""Looks at the stacks of other threads without the risk of a deadlock."""
+
+from __future__ import annotations
+
+import sys
+from types import FrameType
+
+from starling._core.garbage_collection import paused_gc
+
+
+def current_frames() -> dict[int, FrameType]:
+    """The innermost frame of each thread, by its id.
+
+    Python 3.11 may collect garbage while it holds the lock of its list of threads. If a finalizer then yields the GIL
+    to a thread that starts another, the whole process hangs.
+    """
+    with paused_gc():
+        return sys._current_frames()
