@@ -24,7 +24,7 @@ pub use node::entities::{admin_of, recover, restore, restore_replacing};
 #[doc(hidden)]
 pub use node::raise_open_files;
 pub use node::spawning::ActorDef;
-pub use node::{Node, NodeHandle, NotReady, UnsafeToStop};
+pub use node::{Node, NodeHandle, NotReady, Threads, UnsafeToStop};
 pub use node_config::{MeshOptions, NodeConfig, NodeRole, RecordConfig, Stopped, is_loopback};
 pub use starling_client::{
     AccessControl, AccessError, ActorEnv, ActorsError, BoxError, Cluster, ClusterError, Confirmation, ConnectOptions,

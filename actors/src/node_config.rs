@@ -101,8 +101,7 @@ pub struct MeshOptions {
     pub(crate) bootstraps_together: bool,
     pub(crate) drain_timeout: Option<Duration>,
     pub(crate) is_insecure: bool,
-    #[cfg(feature = "entities")]
-    pub(crate) entity_resources: starling_entities::embed::Resources,
+    pub(crate) resources: starling_context::Resources,
     #[cfg(feature = "entities")]
     pub(crate) hosts_no_entities: bool,
     /// The limit, and the worker's share of it in bytes.
@@ -151,12 +150,20 @@ impl MeshOptions {
         self
     }
 
-    /// Gives the handlers of entities a value, which they get by its type from `Context::resource`.
-    #[cfg(feature = "entities")]
+    /// Gives the node a value, such as a pool of connections. Spawned actors get it by its type from `ActorEnv::resource`,
+    /// and entities from `Context::resource`. It replaces an earlier value of that type.
     #[must_use]
-    pub fn entity_resource<T: Send + Sync + 'static>(mut self, value: T) -> MeshOptions {
-        self.entity_resources.insert(value);
+    pub fn resource<T: Send + Sync + 'static>(mut self, value: T) -> MeshOptions {
+        self.resources.insert(value);
         self
+    }
+
+    /// Another name of [`resource`](MeshOptions::resource).
+    #[cfg(feature = "entities")]
+    #[deprecated(note = "use `resource`")]
+    #[must_use]
+    pub fn entity_resource<T: Send + Sync + 'static>(self, value: T) -> MeshOptions {
+        self.resource(value)
     }
 
     /// With `false`, the node calls entities but hosts none, as suits a script. By default, every role but `Scheduler`

@@ -27,6 +27,7 @@ async fn a_nodes_client_is_one_until_it_is_lost_and_leaves_the_mesh_alone() {
         MemoryConfig::default(),
         Store::unlimited(),
         Handle::current(),
+        starling_context::NodeResources::default(),
     ));
     let first = client_of(&node_client).await;
     assert!(Arc::ptr_eq(&first, &client_of(&node_client).await));

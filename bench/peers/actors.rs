@@ -6,12 +6,20 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use serde::Deserialize;
 use serde_json::json;
+use tokio::task::JoinSet;
+
+/// The number of actors in a crowd.
+pub const CROWD_ACTORS: u64 = 10_000;
+const CROWD_CALLERS: u64 = 1_000;
+/// A prime, so that consecutive messages go to actors far apart, and all actors get as many.
+const CROWD_STRIDE: u64 = 7_919;
 
 /// The number of messages that an actor has counted, and the sum of their first bytes.
 pub type Counted = (u64, u64);
@@ -23,11 +31,29 @@ pub fn first_byte(number: u64) -> u8 {
 
 /// A connection to the actor of the other process.
 pub trait Remote: Sized {
+    type Member: Member;
+
+    /// The crowd of the other process.
+    async fn crowd(&self) -> anyhow::Result<Vec<Self::Member>>;
     async fn connect(address: &str) -> anyhow::Result<Self>;
     /// Sends the message with this number as an echo request. Returns true if the reply equals the request.
     async fn ask(&self, number: u64) -> anyhow::Result<bool>;
     /// Sends `tells` one-way messages. Returns the actor's totals once it has handled all of them.
     async fn tell(&self, tells: u64) -> anyhow::Result<Counted>;
+}
+
+/// An actor of a crowd.
+pub trait Member: Send + Sync + 'static {
+    /// As [`Remote::ask`].
+    fn ask(&self, number: u64) -> impl Future<Output = anyhow::Result<bool>> + Send;
+}
+
+/// An actor of a crowd in this process.
+pub trait LocalMember: Member + Sized {
+    async fn start(name: String) -> anyhow::Result<Self>;
+    fn tell(&self, number: u64) -> impl Future<Output = anyhow::Result<()>> + Send;
+    /// Returns the totals once the actor has handled all earlier messages, and resets them.
+    fn take_totals(&self) -> impl Future<Output = anyhow::Result<Counted>> + Send;
 }
 
 /// A request from `bench`.
@@ -41,7 +67,7 @@ struct Request {
 
 /// Runs the benchmark. `host` runs in the child process: it starts the actor, reports its address, and never returns.
 /// `local` sends one-way messages within the process, and returns the elapsed time and the actor's totals.
-pub fn main<R: Remote>(
+pub fn main<R: Remote, L: LocalMember>(
     host: impl AsyncFnOnce(fn(&str)) -> anyhow::Result<()>,
     local: impl AsyncFn(u64) -> anyhow::Result<(Duration, Counted)>,
     note: &str,
@@ -74,11 +100,18 @@ pub fn main<R: Remote>(
                 let counted = remote.tell(tells).await?;
                 Ok((started.elapsed(), counted))
             })),
-            "tell-local" => {
+            "crowd-ask-remote" => runtime.block_on(async { measure_crowd_asks(remote.crowd().await?, &request).await }),
+            "tell-local" | "crowd-ask-local" | "crowd-tell-local" => {
                 sched_setaffinity(None, &allowed_cores)?;
                 let local_runtime =
                     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-                let answer = local_runtime.block_on(measure_tells(&request, &local));
+                let answer = local_runtime.block_on(async {
+                    match request.case.as_str() {
+                        "tell-local" => measure_tells(&request, &local).await,
+                        "crowd-ask-local" => measure_crowd_asks(start_crowd::<L>(&request.case).await?, &request).await,
+                        _ => measure_crowd_tells(start_crowd::<L>(&request.case).await?, &request).await,
+                    }
+                });
                 pin(driver_core)?;
                 answer
             }
@@ -129,6 +162,84 @@ async fn measure_tells(
         let (elapsed, counted) = tell(request.n).await?;
         ensure!(counted == expected, "the count is {counted:?} instead of {expected:?}");
         runs.push(elapsed.as_secs_f64());
+    }
+    Ok(runs)
+}
+
+pub async fn start_crowd<L: LocalMember>(prefix: &str) -> anyhow::Result<Vec<L>> {
+    let mut crowd = Vec::new();
+    for number in 0..CROWD_ACTORS {
+        crowd.push(L::start(format!("{prefix}-{number}")).await?);
+    }
+    Ok(crowd)
+}
+
+fn receiver<M>(crowd: &[M], number: u64) -> &M {
+    &crowd[(number * CROWD_STRIDE % CROWD_ACTORS) as usize]
+}
+
+/// Runs the callers, each with the numbers below `count` that fall to it, and returns their results.
+async fn run_callers<T: Send + 'static, F: Future<Output = anyhow::Result<T>> + Send + 'static>(
+    count: u64,
+    caller: impl Fn(std::iter::StepBy<std::ops::Range<u64>>) -> F,
+) -> anyhow::Result<Vec<T>> {
+    let numbers_from = |first| (first..count).step_by(CROWD_CALLERS as usize);
+    let callers: JoinSet<_> = (0..CROWD_CALLERS).map(|first| caller(numbers_from(first))).collect();
+    callers.join_all().await.into_iter().collect()
+}
+
+/// Returns the total time of each run of asks to a crowd.
+async fn measure_crowd_asks<M: Member>(crowd: Vec<M>, request: &Request) -> anyhow::Result<Vec<f64>> {
+    let crowd: Arc<[M]> = crowd.into();
+    let ask = |numbers: std::iter::StepBy<std::ops::Range<u64>>| {
+        let crowd = crowd.clone();
+        async move {
+            for number in numbers {
+                ensure!(receiver(&crowd, number).ask(number).await?, "the answer differs from the message");
+            }
+            Ok(())
+        }
+    };
+    // A warm-up, which reaches each actor once.
+    run_callers(CROWD_ACTORS, ask).await?;
+    let (mut runs, first_run_started) = (Vec::new(), Instant::now());
+    while should_repeat(request, &runs, first_run_started) {
+        let started = Instant::now();
+        run_callers(request.n, ask).await?;
+        runs.push(started.elapsed().as_secs_f64());
+    }
+    Ok(runs)
+}
+
+/// Returns the total time of each run of tells to a crowd, until all are handled.
+async fn measure_crowd_tells<L: LocalMember>(crowd: Vec<L>, request: &Request) -> anyhow::Result<Vec<f64>> {
+    let crowd: Arc<[L]> = crowd.into();
+    let tell = |numbers: std::iter::StepBy<std::ops::Range<u64>>| {
+        let crowd = crowd.clone();
+        async move {
+            for number in numbers {
+                receiver(&crowd, number).tell(number).await?;
+            }
+            Ok(())
+        }
+    };
+    let count = |numbers: std::iter::StepBy<std::ops::Range<u64>>| {
+        let crowd = crowd.clone();
+        async move {
+            let mut counted = 0;
+            for number in numbers {
+                counted += crowd[number as usize].take_totals().await?.0;
+            }
+            Ok(counted)
+        }
+    };
+    let (mut runs, first_run_started) = (Vec::new(), Instant::now());
+    while should_repeat(request, &runs, first_run_started) {
+        let started = Instant::now();
+        run_callers(request.n, tell).await?;
+        let counted: u64 = run_callers(CROWD_ACTORS, count).await?.into_iter().sum();
+        ensure!(counted == request.n, "the count is {counted} instead of {}", request.n);
+        runs.push(started.elapsed().as_secs_f64());
     }
     Ok(runs)
 }

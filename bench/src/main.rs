@@ -97,7 +97,7 @@ enum BenchCommand {
     Transfer(CommonOptions),
     /// Measure the mesh alone: messages and blocks between two processes.
     Wire(CommonOptions),
-    /// Measure asks and tells between actors of two processes, and of two threads.
+    /// Measure asks and tells between actors of two processes, and of two threads, and what many actors cost.
     Actors(CommonOptions),
     /// Measure entities: calls with and without stored state, their memory, and the pause after a node is killed.
     Entities(CommonOptions),
@@ -184,6 +184,8 @@ enum BenchCommand {
     /// Host the actors for `actors`. This program starts it itself.
     #[command(hide = true)]
     ActorHost {
+        /// The actors to host.
+        kind: actors::HostKind,
         /// The core to which the process is pinned.
         #[arg(long, value_name = "N")]
         core: Option<usize>,
@@ -323,7 +325,7 @@ fn run(command: BenchCommand) -> anyhow::Result<bool> {
     let report_to = &mut report;
     let (common, outcome) = match &command {
         BenchCommand::RawTcp => return raw_tcp::serve().map(|()| true),
-        BenchCommand::ActorHost { core } => return actors::host(*core).map(|()| true),
+        BenchCommand::ActorHost { kind, core } => return actors::host(*kind, *core).map(|()| true),
         BenchCommand::EntityHost { data_dir, voters, join } => {
             return entities::host(data_dir, *voters, join.as_deref()).map(|()| true);
         }

@@ -58,11 +58,11 @@ pub use starling_actors::{
 
 pub use starling_actors::{
     ActorEnv, ActorState, ActorStatus, ActorsError, BoxError, Placement, RemoteActor, Restart, Snapshot, SpawnError,
-    Spawning,
+    Spawning, Threads,
 };
 #[doc(hidden)]
 pub mod __spawn {
-    pub use starling_actors::ActorDef;
+    pub use starling_actors::{ActorDef, Threads};
 }
 /// The actor framework whose actors [`RemoteAddr`] reaches on other nodes.
 pub use actix;
@@ -196,7 +196,7 @@ pub use starling_remote as remote;
 pub use starling_remote::__remote;
 pub use starling_remote::{
     Accepts, Actors, Asking, Broadcast, EndReason, Ended, Group, RegisterError, RemoteAddr, RemoteError, RemoteMessage,
-    RemoteRecipient, accept,
+    RemoteRecipient, StartError, accept,
 };
 #[doc(hidden)]
 pub use starling_runtime::__private;
@@ -210,6 +210,11 @@ pub use starling_runtime::task::{
     JsonResultError, Key, TaskDef, Wait, Waited, as_completed, delayed, key, wait,
 };
 pub use starling_runtime::value::{Buffer, Data, Value};
+
+/// The hook that makes a request one trace across nodes, for libraries such as `tracing-opentelemetry`.
+pub mod trace {
+    pub use starling_context::{Propagator, PropagatorAlreadySet, W3cContext, set_propagator};
+}
 
 /// The imports of a program that uses bags or arrays: `use starling::prelude::*`.
 ///

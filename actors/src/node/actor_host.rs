@@ -20,7 +20,7 @@ use starling_runtime::inbox::Inbox;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::limits;
+use super::threads::ActorThreads;
 
 /// The maximum number of rounds for which a thread runs an actor inline.
 const INLINE_ROUNDS_MAX: u32 = 16;
@@ -61,6 +61,8 @@ struct RunActor;
 /// A node's actix system, on a thread of its own.
 pub(crate) struct ActorHost {
     system: System,
+    /// The threads of the program's own actors.
+    pub(super) threads: Arc<ActorThreads>,
     thread: Option<JoinHandle<()>>,
     /// The name of the actor that has panicked, if one has.
     fault: watch::Sender<Option<&'static str>>,
@@ -77,7 +79,8 @@ impl ActorHost {
             }
         })?;
         let system = started.recv().map_err(|_| std::io::Error::other("the actix system's thread ended at once"))?;
-        Ok(ActorHost { system, thread: Some(thread), fault: watch::Sender::new(None) })
+        let threads = ActorThreads::new(system.clone());
+        Ok(ActorHost { system, threads, thread: Some(thread), fault: watch::Sender::new(None) })
     }
 
     /// Starts an actor with an arbiter of its own. The actor runs whenever its inbox has inputs. The inbox is full at
@@ -121,17 +124,12 @@ impl ActorHost {
 
     /// Creates an arbiter. This runs on the system's thread, because an arbiter joins the system of its creating
     /// thread.
-    pub(crate) fn new_arbiter(&self) -> std::io::Result<ArbiterHandle> {
+    fn new_arbiter(&self) -> std::io::Result<ArbiterHandle> {
         let (ready, created) = std::sync::mpsc::sync_channel(1);
         self.system.arbiter().spawn_fn(move || {
             let _ = ready.send(Arbiter::try_new().map(|arbiter| arbiter.handle()));
         });
         created.recv().unwrap_or_else(|_| Err(std::io::Error::other("the actix system has ended")))
-    }
-
-    /// A handle that creates arbiters while the system runs.
-    pub(crate) fn arbiters(&self) -> Arbiters {
-        Arbiters(self.system.clone())
     }
 
     /// Changes when an actor has panicked.
@@ -140,24 +138,9 @@ impl ActorHost {
     }
 }
 
-/// Creates arbiters, without keeping the system alive.
-pub(crate) struct Arbiters(System);
-
-impl Arbiters {
-    /// Creates an arbiter. The error names the system's limit that was reached, if one was.
-    pub(crate) async fn create(&self) -> Result<ArbiterHandle, String> {
-        let (ready, created) = tokio::sync::oneshot::channel();
-        self.0.arbiter().spawn_fn(move || {
-            let arbiter = limits::check_spare_descriptors()
-                .and_then(|()| Arbiter::try_new().map_err(|error| limits::explain(&error)));
-            let _ = ready.send(arbiter.map(|arbiter| arbiter.handle()));
-        });
-        created.await.unwrap_or_else(|_| Err("the node is shutting down".to_owned()))
-    }
-}
-
 impl Drop for ActorHost {
     fn drop(&mut self) {
+        self.threads.close();
         self.system.stop();
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();

@@ -9,16 +9,15 @@
 //! 7. A leader lets the entities of the other nodes finish their handlers, and hands over its vote.
 
 use std::sync::{Arc, OnceLock};
-use std::thread::ThreadId;
 use std::time::Duration;
 
 use starling_link::DirectoryLink;
 use starling_remote::{Actors, DrainDeadlines};
 use tokio::time::{Instant, sleep};
 
-use super::actor_thread::ActorThreads;
 use super::quorum_member::QuorumMember;
 use super::spawning::Spawner;
+use super::threads::{ActorThreads, StopRequest};
 
 /// The default of [`MeshOptions::drain_timeout`](crate::MeshOptions::drain_timeout).
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,7 +31,7 @@ pub(super) struct Departure {
     pub(super) actors: Actors,
     pub(super) directory_link: DirectoryLink,
     pub(super) spawner: Arc<Spawner>,
-    pub(super) threads: ActorThreads,
+    pub(super) threads: Arc<ActorThreads>,
     #[cfg(feature = "entities")]
     pub(super) entities: starling_entities::embed::EntityService,
     pub(super) drain_timeout: Duration,
@@ -58,15 +57,15 @@ impl Departure {
         }
     }
 
-    /// Steps 3 to 6. The actor on the thread `caller` waits for them, and is not stopped.
-    pub(super) async fn finish(&self, caller: Option<ThreadId>) {
+    /// Steps 3 to 6.
+    pub(super) async fn finish(&self, request: StopRequest) {
         let deadlines = self.deadlines();
         self.spawner.release_actors(deadlines, |_| true);
         self.spawner.wait_for_actors().await;
         #[cfg(feature = "entities")]
         self.entities.leave_after_handlers(self.drain_timeout).await;
         self.actors.finish_all_handlers(deadlines.leaving_at_least(LAST_STEP_TIMEOUT.min(self.drain_timeout))).await;
-        self.threads.stop_actors(caller, deadlines.leaving_at_least(LAST_STEP_TIMEOUT).blocked).await;
+        self.threads.stop_actors(request, deadlines.leaving_at_least(LAST_STEP_TIMEOUT).blocked).await;
         self.actors.deliver_outgoing().await;
     }
 

@@ -222,6 +222,9 @@ impl NodeActor for DirectoryActor {
                 }
             }
             DirectoryInput::FromNode { link, messages } => {
+                if let Some(leader_state) = &mut self.leader_state {
+                    leader_state.machine.set_upgraded(starling_codec::is_upgraded());
+                }
                 for mut message in messages {
                     if let FromNode::Names { names, .. } = &mut message {
                         self.stop_superseded_actors(link, names);

@@ -1,21 +1,32 @@
-//! A handle to a running node, for background tasks.
+//! The handle by which a service reaches its node.
 
 use std::fmt;
-use std::sync::Arc;
+use std::io;
+use std::sync::{Arc, Weak};
 
+use actix::dev::channel;
+use actix::{Actor, Addr, Context};
+use starling_context::NodeResources;
+use starling_core::directory::ActorStatus;
 use starling_core::ids::NodeId;
+use starling_remote::{Actors, MAILBOX_CAPACITY, RegisterError, RemoteAddr, RemoteError, StartError};
 use starling_runtime::mesh::Mesh;
+use tokio::sync::watch;
 
 use super::leader_health::LeaderHealth;
 use super::quorum_member::QuorumMember;
+use super::shutdown::Shutdown;
+use super::threads::{ActorThreads, StopRequest, Threads};
 use super::{NotReady, UnsafeToStop};
-use starling_client::Cluster;
-use starling_client::ClusterError;
-use starling_client::NodeClient;
+use crate::node_config::Stopped;
+use starling_client::{ActorsError, Cluster, ClusterError, NodeClient, RemoteActor, Spawning, list_actors, stop_actor};
 use starling_link::{Leaders, NodeLog, NodeStatus, ServedDashboard};
 
-/// A handle to a node, from [`Node::handle`](super::Node::handle). It does not keep the node running: its requests fail
-/// once the node has stopped.
+/// A handle to a node, from [`Node::handle`](super::Node::handle). It reaches actors, entities, topics and tasks, and is
+/// cheap to clone, so it suits the state of a web framework. Spawned actors and entities get it as a
+/// [resource](NodeHandle::resource).
+///
+/// It does not keep the node running: its requests fail once the node has stopped.
 #[derive(Clone)]
 pub struct NodeHandle {
     pub(super) mesh: Mesh,
@@ -25,6 +36,18 @@ pub struct NodeHandle {
     pub(super) leader_health: LeaderHealth,
     pub(super) quorum_member: Option<QuorumMember>,
     pub(super) node_client: Arc<NodeClient>,
+    pub(super) threads: Arc<ActorThreads>,
+    pub(super) shutdown: Weak<Shutdown>,
+    pub(super) stopped: watch::Receiver<Option<Stopped>>,
+}
+
+/// Drops a node's resources with the node, also if its start fails.
+pub(super) struct ResourcesOwner(pub(super) NodeResources);
+
+impl Drop for ResourcesOwner {
+    fn drop(&mut self) {
+        self.0.close();
+    }
 }
 
 impl fmt::Debug for NodeHandle {
@@ -33,7 +56,155 @@ impl fmt::Debug for NodeHandle {
     }
 }
 
+/// Actors.
 impl NodeHandle {
+    /// Starts an ordinary actix actor, which `create_actor` creates on its thread. The caller needs no actix system.
+    ///
+    /// The actor stops as any actix actor does, or when the node shuts down. A panic ends only this actor.
+    ///
+    /// ```no_run
+    /// # use starling_actors::{NodeHandle, Threads};
+    /// struct Room;
+    ///
+    /// impl actix::Actor for Room {
+    ///     type Context = actix::Context<Room>;
+    /// }
+    ///
+    /// # fn run(node: NodeHandle) -> std::io::Result<()> {
+    /// let room = node.start_actor_on(Threads::Shared, |_| Room)?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// If the node has stopped, or the system cannot start another thread.
+    pub fn start_actor_on<A: Actor<Context = Context<A>>>(
+        &self,
+        threads: Threads,
+        create_actor: impl FnOnce(&mut Context<A>) -> A + Send + 'static,
+    ) -> io::Result<Addr<A>> {
+        self.start_actor(Some(threads), create_actor)
+    }
+
+    pub(super) fn start_actor<A: Actor<Context = Context<A>>>(
+        &self,
+        threads: Option<Threads>,
+        create_actor: impl FnOnce(&mut Context<A>) -> A + Send + 'static,
+    ) -> io::Result<Addr<A>> {
+        let (sender, mailbox) = channel::channel(MAILBOX_CAPACITY);
+        self.threads.start(threads, mailbox, create_actor)?;
+        Ok(Addr::new(sender))
+    }
+
+    /// The address of the actor that holds a name. If none does, this node claims the name, and starts the actor if it
+    /// wins. So of all concurrent calls in the cluster, only one runs its `create_actor`.
+    ///
+    /// Nobody restarts the actor after its end or the loss of its node. So a `send` to this address does not wait while
+    /// the name is free: it fails with [`RemoteError::NotHeld`], and the next call of this function starts a new actor.
+    ///
+    /// # Errors
+    /// [`StartError`] has the reasons. A node that is shutting down still finds actors, but starts none.
+    pub async fn lookup_or_start<A: Actor<Context = Context<A>>>(
+        &self,
+        name: impl Into<String>,
+        threads: Threads,
+        create_actor: impl FnOnce(&mut Context<A>) -> A + Send + 'static,
+    ) -> Result<RemoteAddr<A>, StartError> {
+        let start = |mailbox| self.threads.start(Some(threads), mailbox, create_actor);
+        self.actors().lookup_or_start(name.into(), || !self.leader_health.is_leaving(), start).await
+    }
+
+    /// As [`Node::actors`](super::Node::actors).
+    pub fn actors(&self) -> &Actors {
+        self.node_client.actors()
+    }
+
+    /// As [`Actors::register`].
+    ///
+    /// # Errors
+    /// As [`Actors::register`].
+    pub async fn register<A: Actor<Context = Context<A>>>(
+        &self,
+        name: impl Into<String>,
+        addr: Addr<A>,
+    ) -> Result<RemoteAddr<A>, RegisterError> {
+        self.actors().register(name, addr).await
+    }
+
+    /// As [`Actors::lookup`].
+    ///
+    /// # Errors
+    /// As [`Actors::lookup`].
+    pub async fn lookup<A: Actor>(&self, name: impl Into<String>) -> Result<RemoteAddr<A>, RemoteError> {
+        self.actors().lookup(name).await
+    }
+
+    /// As [`Cluster::spawn`].
+    pub fn spawn<A: RemoteActor>(&self, name: impl Into<String>, args: A::Args) -> Spawning<A> {
+        Spawning::new(self.actors(), name.into(), args)
+    }
+
+    /// As [`Cluster::stop_actor`].
+    ///
+    /// # Errors
+    /// As [`Cluster::stop_actor`].
+    pub async fn stop_actor(&self, name: impl Into<String>) -> Result<(), ActorsError> {
+        stop_actor(self.actors(), name.into()).await
+    }
+
+    /// As [`Cluster::actors_list`].
+    ///
+    /// # Errors
+    /// As [`Cluster::actors_list`].
+    pub async fn actors_list(&self) -> Result<Vec<ActorStatus>, ActorsError> {
+        list_actors(self.actors()).await
+    }
+}
+
+/// Resources, and the end of the node.
+impl NodeHandle {
+    /// The value of type `T` that the program has given to this node. All are gone once the node is dropped.
+    pub fn resource<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
+        self.node_client.resources().get()
+    }
+
+    /// Gives the running node a value, which may hold a clone of this handle. Actors and entities may start as soon as the
+    /// node does, so give them what they need from the beginning with [`MeshOptions::resource`](crate::MeshOptions::resource).
+    pub fn insert_resource<T: Send + Sync + 'static>(&self, value: T) {
+        self.node_client.resources().insert(value);
+    }
+
+    /// Shuts the node down as [`Node::shutdown`](super::Node::shutdown) does, and waits for that. It goes on if this
+    /// future is dropped. The node's owner learns of it from [`Node::stopped`](super::Node::stopped), and then drops the
+    /// node, which frees its data directory.
+    ///
+    /// In one of the node's own named actors, or in an entity, the call returns at once, so that the handler can finish first.
+    pub async fn shutdown(&self) {
+        let Some(shutdown) = self.shutdown.upgrade() else { return };
+        let is_in_handler = self.actors().is_called_by_actor();
+        #[cfg(feature = "entities")]
+        let is_in_handler = is_in_handler || starling_entities::Entities::is_called_by_handler();
+        let running = shutdown.runtime.clone().spawn(async move { shutdown.run(StopRequest::default()).await });
+        if !is_in_handler {
+            // An error means that the node's runtime has ended.
+            let _ = running.await;
+        }
+    }
+
+    /// Waits until the node has stopped or was dropped, and returns the reason.
+    pub async fn stopped(&self) -> Stopped {
+        let mut stopped = self.stopped.clone();
+        let reason = stopped.wait_for(Option::is_some).await;
+        reason.ok().and_then(|reason| reason.clone()).unwrap_or(Stopped::Shutdown)
+    }
+}
+
+impl NodeHandle {
+    /// As [`Node::id`](super::Node::id).
+    pub fn id(&self) -> NodeId {
+        self.mesh.node()
+    }
+
     /// As [`Node::mesh`](super::Node::mesh).
     pub fn mesh(&self) -> &Mesh {
         &self.mesh

@@ -114,10 +114,8 @@ impl LinkAcceptor {
                 return question::answer(link, restored).await;
             }
             (Ok(Hello::ActorMetrics), _) => {
-                let mut metrics = self.actors.metrics();
-                metrics.sort_by_key(|actor| std::cmp::Reverse(actor.mailbox_depth));
-                metrics.truncate(LISTED_MAX);
-                return question::answer(link, async { metrics }).await;
+                let metrics = tokio::task::spawn_blocking(move || self.actors.busiest_metrics(LISTED_MAX));
+                return question::answer(link, async { metrics.await.unwrap_or_default() }).await;
             }
             (Ok(Hello::Leads { term }), _) => return self.leaders.observe_claim(&self.mesh, term, link.peer),
             (Ok(Hello::Status), _) => {

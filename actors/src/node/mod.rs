@@ -4,7 +4,6 @@
 //! `node_config` and `data_dir`. Only `embedded` imports this module.
 
 mod actor_host;
-mod actor_thread;
 mod cluster_identity;
 mod coordination_actor;
 mod default_directory;
@@ -32,11 +31,14 @@ mod registry_actor;
 mod scheduler_actor;
 mod served_store;
 mod serving;
+mod shutdown;
 mod snapshots;
 mod spans;
 pub(crate) mod spawning;
 mod starting;
 mod status;
+mod task_traces;
+mod threads;
 mod ticket_expiry;
 mod vitals;
 mod worker_actor;
@@ -44,7 +46,6 @@ mod worker_loop;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::thread::ThreadId;
 use std::time::Duration;
 
 use actix::{Actor, Addr, Context};
@@ -53,29 +54,28 @@ use starling_core::directory::ActorStatus;
 use starling_core::ids::{NodeId, TaskId};
 use starling_core::protocol::LedgerState;
 use starling_core::worker;
-use starling_remote::{Actors, RegisterError, RemoteAddr, RemoteError};
+use starling_remote::{Actors, RegisterError, RemoteAddr, RemoteError, StartError};
 use starling_runtime::inbox::Inbox;
 use starling_runtime::mesh::{Mesh, Multiaddr};
 use starling_runtime::store::Store;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
 use self::actor_host::ActorHost;
-use self::departure::Departure;
 pub use self::handle::NodeHandle;
-use self::leader_health::LeaderHealth;
+use self::handle::ResourcesOwner;
 pub use self::limits::raise_open_files;
 use self::quorum_member::QuorumMember;
 pub use self::readiness::{NotReady, UnsafeToStop};
 use self::registry_actor::Locations;
-use self::snapshots::SnapshotServer;
+use self::shutdown::Shutdown;
+use self::threads::StopRequest;
+pub use self::threads::Threads;
 use crate::data_dir::ClaimedDirectory;
 use crate::node_config::{MeshOptions, NodeConfig, NodeRole, Stopped};
 use starling_client::Cluster;
 use starling_client::ClusterError;
-use starling_client::NodeClient;
 use starling_client::NodeError;
 use starling_client::{AccessControl, ActorsError, RemoteActor, Spawning, list_actors, stop_actor};
 use starling_link::{DataReport, Leaders, NodeStatus};
@@ -110,16 +110,11 @@ struct NodeParts {
     actors: Actors,
     #[cfg(feature = "entities")]
     entities: entities::NodeEntities,
-    /// The client that the node's tasks and actors share.
-    node_client: Arc<NodeClient>,
-    /// Has the actors that the cluster has spawned on this node, and those that the program has started.
-    departure: Arc<Departure>,
-    /// The runtime on which the node has started.
-    runtime: Handle,
-    /// The snapshots that this node keeps for spawned actors.
-    snapshots: Arc<SnapshotServer>,
+    handle: NodeHandle,
+    shutdown: Arc<Shutdown>,
     /// The system of the node's own actors.
-    host: ActorHost,
+    _host: ActorHost,
+    _resources: ResourcesOwner,
     /// The node's data directory. No other node uses it before this value is dropped.
     claimed: Option<ClaimedDirectory>,
     /// True if that directory had a cluster's state at the start.
@@ -127,8 +122,6 @@ struct NodeParts {
     /// The node's quorum membership, if the node can run the scheduler.
     quorum_member: Option<QuorumMember>,
     leaders: Leaders,
-    leader_health: LeaderHealth,
-    stopped: watch::Receiver<Option<Stopped>>,
     tasks: Vec<JoinHandle<()>>,
     /// The tasks that found the cluster, or look for a second one.
     _founding: JoinSet<()>,
@@ -232,19 +225,9 @@ impl Node {
         Some((&claimed.path, member.quorum.ledger()))
     }
 
-    /// A handle to this node, for background tasks.
+    /// A handle that reaches all that this node does, for request handlers and background tasks.
     pub fn handle(&self) -> NodeHandle {
-        let NodeParts { mesh, leaders, quorum_member, node_client, .. } = self.parts();
-        let (mesh, leaders, quorum_member) = (mesh.clone(), leaders.clone(), quorum_member.clone());
-        NodeHandle {
-            mesh,
-            #[cfg(feature = "entities")]
-            entities: self.entities().clone(),
-            leaders,
-            quorum_member,
-            node_client: node_client.clone(),
-            leader_health: self.parts().leader_health.clone(),
-        }
+        self.parts().handle.clone()
     }
 
     /// The node's role in the cluster, which a joining node learns from the mesh.
@@ -258,7 +241,7 @@ impl Node {
     /// # Errors
     /// [`ClusterError::NoScheduler`] if nobody leads the cluster, or another error of connecting.
     pub async fn cluster(&self) -> Result<Cluster, ClusterError> {
-        self.parts().node_client.cluster().await
+        self.parts().handle.cluster().await
     }
 
     /// The node's handle on remote actors: `register`, `lookup`, groups.
@@ -266,8 +249,33 @@ impl Node {
         &self.parts().actors
     }
 
-    /// Starts an actor on a thread of its own, which is an arbiter of the node's actix system. So the actor may run
-    /// under any runtime, and a panic in it affects no other actor.
+    /// As [`NodeHandle::start_actor_on`].
+    ///
+    /// # Errors
+    /// As [`NodeHandle::start_actor_on`].
+    pub fn start_actor_on<A: Actor<Context = Context<A>>>(
+        &self,
+        threads: Threads,
+        create_actor: impl FnOnce(&mut Context<A>) -> A + Send + 'static,
+    ) -> std::io::Result<Addr<A>> {
+        self.parts().handle.start_actor_on(threads, create_actor)
+    }
+
+    /// As [`NodeHandle::lookup_or_start`].
+    ///
+    /// # Errors
+    /// As [`NodeHandle::lookup_or_start`].
+    pub async fn lookup_or_start<A: Actor<Context = Context<A>>>(
+        &self,
+        name: impl Into<String>,
+        threads: Threads,
+        create_actor: impl FnOnce(&mut Context<A>) -> A + Send + 'static,
+    ) -> Result<RemoteAddr<A>, StartError> {
+        self.parts().handle.lookup_or_start(name, threads, create_actor).await
+    }
+
+    /// Starts an actor with a thread and a tokio runtime of its own. The sockets that it opens end with that thread, so
+    /// prefer [`start_actor_on`](Node::start_actor_on).
     ///
     /// The thread exits when the actor has ended, and so have the actors and futures that it has started there. If
     /// any were started through the handle from `Arbiter::current()`, it exits only with `Arbiter::stop` or the node.
@@ -278,7 +286,7 @@ impl Node {
         &self,
         create_actor: impl FnOnce(&mut Context<A>) -> A + Send + 'static,
     ) -> std::io::Result<Addr<A>> {
-        Ok(self.parts().departure.threads.start(self.parts().host.new_arbiter()?, create_actor))
+        self.parts().handle.start_actor(None, create_actor)
     }
 
     /// Registers an actor under a name in the whole cluster: [`Actors::register`].
@@ -347,11 +355,9 @@ impl Node {
         self.parts().locations.bytes_sent()
     }
 
-    /// Waits until the node has stopped by itself, and returns the reason.
+    /// Waits until the node has stopped by itself or through a [handle](NodeHandle::shutdown), and returns the reason.
     pub async fn stopped(&self) -> Stopped {
-        let mut stopped = self.parts().stopped.clone();
-        let reason = stopped.wait_for(Option::is_some).await;
-        reason.ok().and_then(|reason| reason.clone()).unwrap_or(Stopped::Shutdown)
+        self.parts().handle.stopped().await
     }
 
     /// Retires this worker gracefully. Its tasks finish, outputs that only it holds move to other workers, and then the
@@ -368,7 +374,7 @@ impl Node {
     /// its scheduler.
     async fn wait_until_retired(&self, retirement: &RetirementHandle) -> bool {
         let mut is_registered = retirement.is_registered.clone();
-        let mut stopped = self.parts().stopped.clone();
+        let mut stopped = self.parts().handle.stopped.clone();
         // The request is repeated to the next scheduler.
         let scheduler_lost = async {
             loop {
@@ -391,17 +397,17 @@ impl Node {
     ///
     /// Its actors take no new messages from other nodes. Their queued and running handlers get the
     /// [`drain_timeout`](MeshOptions::drain_timeout) to finish, except one that has made this call. Spawned actors then
-    /// take their last snapshots and move, those of [`start_actor`](Node::start_actor) stop, and the node's tells are
+    /// take their last snapshots and move, those that the node has started stop, and the node's tells are
     /// delivered. Later calls through its addresses fail with [`RemoteError::Closed`].
     ///
     /// A voter then hands its vote to a learner, for which it waits up to 20 seconds. If there is none, a node that
     /// stores entities logs what is at risk.
     pub async fn shutdown(self) {
-        let caller = Some(std::thread::current().id());
-        let Some(exempt) = self.actors().exempt_caller() else { return self.leave_from(caller).await };
-        // The caller's thread ends with its actor, if that is a spawned one.
-        let leaving = self.parts().runtime.clone().spawn(async move {
-            self.leave_from(caller).await;
+        let request = StopRequest::sparing_caller();
+        let Some(exempt) = self.actors().exempt_caller() else { return self.leave_with(request).await };
+        // The caller's futures end with its actor, if that is a spawned one.
+        let leaving = self.parts().shutdown.runtime.clone().spawn(async move {
+            self.leave_with(request).await;
             drop(exempt);
             self
         });
@@ -409,36 +415,12 @@ impl Node {
     }
 
     pub(crate) fn leave(&self) -> BoxFuture<'_, ()> {
-        self.leave_from(None)
+        self.leave_with(StopRequest::default())
     }
 
     #[inline(never)]
-    fn leave_from(&self, caller: Option<ThreadId>) -> BoxFuture<'_, ()> {
-        Box::pin(self.parts().leave(caller))
-    }
-}
-
-impl NodeParts {
-    async fn leave(&self, caller: Option<ThreadId>) {
-        self.departure.drain().await;
-        self.departure.finish(caller).await;
-        // Until here, a handler may need a task that only this node's worker has.
-        if let Some(registration_task) = &self.registration_task {
-            registration_task.abort();
-        }
-        self.snapshots.flush_hosts().await;
-        if let Some(quorum_member) = &self.quorum_member {
-            self.departure.hand_over(quorum_member).await;
-            quorum_member.quorum.clone().shutdown().await;
-        }
-        #[cfg(feature = "entities")]
-        self.entities.service.close();
-        self.actors.close();
-        self.mesh.shutdown().await;
-        // Deleting files may take long. This fails only if the runtime ends first, and then dropping the node closes
-        // the store.
-        let store = Arc::clone(&self.store);
-        let _ = tokio::task::spawn_blocking(move || store.close()).await;
+    fn leave_with(&self, request: StopRequest) -> BoxFuture<'_, ()> {
+        Box::pin(self.parts().shutdown.run(request))
     }
 }
 
@@ -451,5 +433,6 @@ impl Drop for NodeParts {
         self.actors.close();
         self.mesh.close();
         self.store.close();
+        self.shutdown.report_stopped();
     }
 }

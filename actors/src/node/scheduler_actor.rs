@@ -28,6 +28,7 @@ use super::failure_bursts::FailureBursts;
 use super::leader_term::{CommitError, LeaderTerm};
 use super::serving;
 use super::spans::SchedulerSpans;
+use super::task_traces::TaskTraces;
 use crate::node_config::NTHREADS_MAX;
 use starling_link::background::spawn_on;
 use starling_link::{Decoding, Encoding, Outbox, Welcome, forbidden_to_viewers};
@@ -97,6 +98,7 @@ pub(crate) struct SchedulerActor {
     workers: HashMap<WorkerId, WorkerLink>,
     bursts: FailureBursts,
     clients: HashMap<ClientId, ClientLink>,
+    traces: TaskTraces,
     /// The disconnected clients, with their deadlines to reconnect.
     disconnected: Vec<(Instant, ClientId, NodeId)>,
     /// The id of the next worker. No id is used twice.
@@ -133,6 +135,7 @@ struct RejectedEntry {
 
 struct WorkerLink {
     node: NodeId,
+    protocol: u32,
     outbox: Outbox<WorkerOrder>,
     /// Messages that are about to go into the outbox. Empty between inputs.
     unsent: Vec<WorkerOrder>,
@@ -166,6 +169,7 @@ impl SchedulerActor {
             workers: HashMap::new(),
             bursts: FailureBursts::default(),
             clients: HashMap::new(),
+            traces: TaskTraces::default(),
             disconnected: Vec::new(),
             next_worker: 0,
             next_client: 0,
@@ -200,6 +204,7 @@ impl SchedulerActor {
         self.workers.drain().for_each(|(_, link)| link.outbox.close());
         self.clients.drain().for_each(|(_, link)| link.outbox.close());
         self.disconnected.clear();
+        self.traces = TaskTraces::default();
         self.effects = Outputs::default();
     }
 
@@ -262,6 +267,7 @@ impl SchedulerActor {
         if let Some(link) = self.clients.remove(&client) {
             link.outbox.close();
         }
+        self.traces.remove_client(client);
         self.event(Input::ClientLost { client });
     }
 
@@ -326,6 +332,7 @@ impl SchedulerActor {
             let problem = "the scheduler may have lost its quorum".to_owned();
             self.event(Input::NotLogged { entry, problem, was_proposed: false });
         }
+        self.traces = TaskTraces::default();
         let reconnect_deadline = Instant::now() + CLIENT_GRACE;
         for (client, link) in self.clients.drain() {
             link.outbox.close();
@@ -452,7 +459,7 @@ impl NodeActor for SchedulerActor {
                 }
                 self.next_worker += 1;
                 tracing::info!(worker = worker.number(), node = %info.node, name = %info.name, nthreads = info.nthreads, "worker joined");
-                self.workers.insert(worker, WorkerLink { node: info.node, outbox, unsent: Vec::new() });
+                self.workers.insert(worker, WorkerLink { node: info.node, protocol, outbox, unsent: Vec::new() });
                 self.add_worker(worker, info, difference, protocol);
             }
             SchedulerInput::FromWorker { worker, messages } => {
@@ -484,10 +491,17 @@ impl NodeActor for SchedulerActor {
             SchedulerInput::FromClient { client, messages } => {
                 let now = self.now();
                 for message in messages {
-                    self.event_at(now, Input::FromClient { client, message });
+                    match message {
+                        ClientMessage::Trace { first, context } if self.clients.contains_key(&client) => {
+                            self.traces.insert(client, first, context.map(|context| *context));
+                        }
+                        ClientMessage::Trace { .. } => {}
+                        message => self.event_at(now, Input::FromClient { client, message }),
+                    }
                 }
             }
             SchedulerInput::ClientLinkClosed { client } => {
+                self.traces.remove_client(client);
                 if let Some(link) = self.clients.remove(&client) {
                     link.outbox.close();
                     self.disconnected.push((Instant::now() + CLIENT_GRACE, client, link.node));
@@ -510,6 +524,8 @@ impl NodeActor for SchedulerActor {
             if !self.has_leader_lease() {
                 return;
             }
+            let reads_traces = |worker| self.workers.get(&worker).is_some_and(|link| link.protocol >= V15);
+            self.traces.add_to(&mut self.effects.to_workers, reads_traces);
             let lost_workers = send_grouped(&mut self.effects.to_workers, &mut self.workers);
             let lost_clients = send_grouped(&mut self.effects.to_clients, &mut self.clients);
             for worker in lost_workers {

@@ -1,5 +1,7 @@
 //! Serves the links to the actors of the leader.
 
+use std::time::{Duration, Instant};
+
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use starling_core::ids::Term;
@@ -10,6 +12,8 @@ use starling_link::{Decoding, Encoding, MessageReceiver, Outbox, Welcome, encode
 
 /// The rate-limit cost of a new link to an actor, in requests.
 const REGISTRATION_COST: usize = 20;
+/// The time for one frame after which the other tasks of the thread get a turn.
+const YIELD_AFTER: Duration = Duration::from_micros(500);
 
 /// Waits until the peer's rate limit allows another registration.
 pub(super) async fn throttle_registration(link: &Link) {
@@ -65,7 +69,12 @@ pub(super) async fn serve_while_allowed<Sent, Received, I>(
                 account.spend(Budget::Requests, limited_count).await;
             }
             let Some(input) = to_input(messages) else { return };
+            let started = Instant::now();
             inbox.extend_when_free([input]).await;
+            // The actor may have run on this thread. Tokio's budget counts frames, and not the time that each takes.
+            if started.elapsed() > YIELD_AFTER {
+                tokio::task::yield_now().await;
+            }
         }
     }
 }

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use starling_context::NodeResources;
 use starling_core::directory::NodeInfo;
 use starling_core::protocol::WorkerEvent;
 use starling_core::scheduler;
@@ -18,16 +19,16 @@ use starling_runtime::recorder;
 use starling_runtime::spans::Spans;
 use starling_runtime::store::Store;
 use starling_runtime::task::Tasks;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, OnceCell, mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
 use super::actor_host::ActorHost;
-use super::actor_thread::ActorThreads;
 use super::coordination_actor::CoordinationActor;
 use super::departure::{DRAIN_TIMEOUT, Departure};
 use super::directory_actor::DirectoryActor;
 use super::execution_counters::ExecutionCounters;
+use super::handle::{NodeHandle, ResourcesOwner};
 use super::join_retries::JoinRetries;
 use super::leader_health::LeaderHealth;
 use super::leadership::{LeaderInboxes, Leadership};
@@ -37,8 +38,10 @@ use super::quorum_member::QuorumMember;
 use super::registry_actor::{Locations, Locator, RegistryActor};
 use super::scheduler_actor::SchedulerActor;
 use super::served_store::ServedStore;
+use super::shutdown::Shutdown;
 use super::snapshots::{SnapshotClient, SnapshotServer};
 use super::spawning::{ActorDef, Spawner};
+use super::threads::StopRequest;
 use super::ticket_expiry::watch_ticket_validity;
 use super::vitals::VitalsServer;
 use super::worker_actor::WorkerActor;
@@ -209,21 +212,24 @@ impl Startup {
         let (stop, stopped) = watch::channel(None);
         let quorum = self.quorum_member.as_ref().map(|member| member.quorum.clone());
         self.tasks.push(spawn(duplicates::stop_when_refused(self.mesh.refused_as_duplicate(), quorum, stop.clone())));
-        let node_client = self.create_node_client();
+        let resources = ResourcesOwner(NodeResources::new(std::mem::take(&mut self.options.resources)));
+        let node_client = self.create_node_client(&resources.0);
         let (snapshot_client, snapshots) = self.start_snapshots()?;
         let drain_timeout = self.options.drain_timeout.unwrap_or(DRAIN_TIMEOUT);
-        let spawner = Spawner::new(self.host.arbiters(), node_client.clone(), snapshot_client.clone(), drain_timeout);
+        let spawner =
+            Spawner::new(self.host.threads.clone(), node_client.clone(), snapshot_client.clone(), drain_timeout);
         let spawner = Arc::new(spawner);
         let directory_link = self.link_to_directory(&spawner);
         #[cfg(feature = "entities")]
         let entities = {
             let quorum = self.quorum_member.as_ref().map(|member| member.quorum.clone());
-            let entities = super::entities::NodeEntities::start(
+            let entities = super::entities::NodeEntities::new(
                 &self.mesh,
                 &self.leaders,
                 self.config.role,
                 &self.options,
                 quorum,
+                resources.0.clone(),
             );
             self.entities = Some(entities.service.clone());
             entities
@@ -232,12 +238,40 @@ impl Startup {
             actors: self.actors.clone(),
             directory_link: directory_link.clone(),
             spawner,
-            threads: ActorThreads::default(),
+            threads: self.host.threads.clone(),
             #[cfg(feature = "entities")]
             entities: entities.service.clone(),
             drain_timeout,
             deadlines: OnceLock::new(),
         });
+        let shutdown = Arc::new(Shutdown {
+            departure: departure.clone(),
+            registration_task: OnceLock::new(),
+            snapshots: snapshots.clone(),
+            quorum_member: self.quorum_member.clone(),
+            mesh: self.mesh.clone(),
+            store: self.store.clone(),
+            runtime: tokio::runtime::Handle::current(),
+            stop: stop.clone(),
+            finished: OnceCell::new(),
+        });
+        let handle = NodeHandle {
+            mesh: self.mesh.clone(),
+            #[cfg(feature = "entities")]
+            entities: entities.service.entities().clone(),
+            leaders: self.leaders.clone(),
+            leader_health: LeaderHealth::new(directory_link.clone()),
+            quorum_member: self.quorum_member.clone(),
+            node_client: node_client.clone(),
+            threads: self.host.threads.clone(),
+            shutdown: Arc::downgrade(&shutdown),
+            stopped,
+        };
+        // Spawned actors and entities may ask for the handle as soon as they start.
+        resources.0.insert(handle.clone());
+        directory_link.start(&self.actors);
+        #[cfg(feature = "entities")]
+        entities.service.start_hosting();
         // This comes before joining, because other nodes may open links immediately.
         self.accept_links(events, &node_client, &snapshots);
         let founding = self.start_founding();
@@ -245,7 +279,9 @@ impl Startup {
         let (registration_task, retirement) = if self.config.role.runs_tasks() {
             let (worker, retirement) = self.start_worker(&node_client, served_store, &departure)?;
             let first_link = self.register_worker(&worker).await?;
-            (Some(spawn(worker.run(first_link, stop.clone()))), Some(retirement))
+            let registration_task = spawn(worker.run(first_link, stop.clone()));
+            shutdown.registration_task.get_or_init(|| registration_task.abort_handle());
+            (Some(registration_task), Some(retirement))
         } else {
             (None, None)
         };
@@ -255,13 +291,11 @@ impl Startup {
         self.watch_stop_conditions(stop);
         // These never end by themselves, so they start when nothing can fail any more.
         self.tasks.extend([spawn(snapshot_client.follow_voters()), spawn(snapshots.clone().delete_obsolete())]);
-        let leader_health = LeaderHealth::new(directory_link);
         // Workers are many, and run their tasks without commits.
         if self.quorum_member.is_none() && (self.config.role == NodeRole::Service || self.has_durable_types()) {
-            self.tasks.push(spawn(leader_health.clone().poll(self.mesh.clone(), self.leaders.clone())));
+            self.tasks.push(spawn(handle.leader_health.clone().poll(self.mesh.clone(), self.leaders.clone())));
         }
         let parts = NodeParts {
-            leader_health,
             name: self.config.name,
             role: self.config.role,
             mesh: self.mesh,
@@ -270,16 +304,14 @@ impl Startup {
             actors: self.actors,
             #[cfg(feature = "entities")]
             entities,
-            node_client,
-            host: self.host,
-            departure,
-            runtime: tokio::runtime::Handle::current(),
-            snapshots,
+            handle,
+            shutdown,
+            _host: self.host,
+            _resources: resources,
             claimed: self.claimed,
             has_resumed: self.has_resumed,
             quorum_member: self.quorum_member,
             leaders: self.leaders,
-            stopped,
             tasks: self.tasks,
             _founding: founding,
             registration_task,
@@ -335,7 +367,7 @@ impl Startup {
         Ok(())
     }
 
-    fn create_node_client(&self) -> Arc<NodeClient> {
+    fn create_node_client(&self, resources: &NodeResources) -> Arc<NodeClient> {
         Arc::new(NodeClient::new(
             self.mesh.clone(),
             self.leaders.clone(),
@@ -344,6 +376,7 @@ impl Startup {
             self.config.memory.clone(),
             self.store.clone(),
             tokio::runtime::Handle::current(),
+            resources.clone(),
         ))
     }
 
@@ -356,12 +389,11 @@ impl Startup {
         Ok((client, server))
     }
 
-    /// Connects the node's remote actors and its spawner to the leader's directory.
+    /// Creates the link from the node's remote actors and its spawner to the leader's directory.
     fn link_to_directory(&self, spawner: &Arc<Spawner>) -> DirectoryLink {
         let spawner = Arc::downgrade(spawner);
         let link = DirectoryLink::new(&self.mesh, &self.leaders, node_info(&self.config), Some(spawner));
         self.actors.set_directory(Arc::new(link.clone()));
-        link.start(&self.actors);
         link
     }
 
@@ -488,7 +520,7 @@ impl Startup {
             let (departure, member) = (departure.clone(), member.clone());
             Box::pin(async move {
                 departure.drain().await;
-                departure.finish(None).await;
+                departure.finish(StopRequest::default()).await;
                 if let Some(member) = member {
                     departure.hand_over(&member).await;
                 }

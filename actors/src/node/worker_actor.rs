@@ -434,10 +434,11 @@ impl NodeActor for WorkerActor {
             WorkerInput::FromScheduler(messages) => {
                 let now = self.now();
                 for message in messages {
-                    if let WorkerOrder::Warning { text } = &message {
-                        tracing::warn!(warning = text);
+                    match message {
+                        WorkerOrder::Warning { text } => tracing::warn!(warning = text),
+                        WorkerOrder::Trace { task, context } => self.executor.set_trace(task, *context),
+                        order => self.machine.apply(now, WorkerEvent::FromScheduler(order), &mut self.effects),
                     }
-                    self.machine.apply(now, WorkerEvent::FromScheduler(message), &mut self.effects);
                 }
             }
             WorkerInput::Event(Event::Status(status)) => self.on_status(status),

@@ -3,6 +3,8 @@
 //! Latency between two processes depends more on the kernel's choice of cores than on the software. So each side has
 //! one thread, pinned to its own core. A raw TCP ping-pong is measured the same way, before and after, as a baseline.
 //! In the local case the actor runs on a second thread of the sender's process, pinned to the other core.
+//!
+//! `crowd` has the cases with 10,000 actors, and `million` those with a million.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -18,6 +20,8 @@ use crate::report::{BenchReport, ResultLine, SIZE, STARLING, eprint_line};
 
 use parts::ActorLoad;
 
+mod crowd;
+mod million;
 mod parts;
 
 /// The subcommand's name in the output.
@@ -90,20 +94,34 @@ impl ActorCase {
     }
 }
 
+/// The actors of a host process.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum HostKind {
+    Single,
+    Crowd,
+}
+
 /// Runs the host process. It prints its address to standard error, like the raw TCP server.
-pub(crate) fn host(core: Option<usize>) -> anyhow::Result<()> {
+pub(crate) fn host(kind: HostKind, core: Option<usize>) -> anyhow::Result<()> {
     exit_with_parent();
     if let Some(core) = core {
         pin(core)?;
     }
     let (secret, _) = ClusterSecret::find(None, None)?;
-    parts::host(secret, |address| eprint_line(format_args!("listening on {address}")))
+    let ready = |address| eprint_line(format_args!("listening on {address}"));
+    match kind {
+        HostKind::Single => parts::host(secret, ready),
+        HostKind::Crowd => crowd::host(secret, ready),
+    }
 }
 
 /// Starts the host process, and returns it with its address.
-fn start_host(secret: &ClusterSecret, core: Option<usize>) -> anyhow::Result<(OwnedProcess, String)> {
+fn start_host(kind: HostKind, secret: &ClusterSecret, core: Option<usize>) -> anyhow::Result<(OwnedProcess, String)> {
     let mut command = Command::new(current_program()?);
-    command.arg("actor-host").env(SECRET_ENV, secret.to_text()).stdout(Stdio::null());
+    command
+        .args(["actor-host", &format!("{kind:?}").to_lowercase()])
+        .env(SECRET_ENV, secret.to_text())
+        .stdout(Stdio::null());
     if let Some(core) = core {
         command.args(["--core", &core.to_string()]);
     }
@@ -170,9 +188,14 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
         Ok(None) => {}
         Err(error) => report.push(ResultLine::failed(BENCH, case, RAW_TCP, unit, format!("{error:#}"))),
     }
+    // First the memory, which the others would leave free for reuse. The threads of light actors start unpinned here.
+    million::run(plan, report)?;
+    crowd::run(plan, report);
     for &peer in peers {
         if peer.is_actor_library() {
-            peers::measure(peer, BENCH, peer_cases(peer, &cases, plan), false, plan, report);
+            let mut peer_cases = peer_cases(peer, &cases, plan);
+            peer_cases.extend(crowd::peer_cases(peer, plan));
+            peers::measure(peer, BENCH, peer_cases, false, plan, report);
         } else {
             eprint_line(format_args!("{BENCH}: {peer} is not measured"));
         }
@@ -188,7 +211,7 @@ fn measure(
 ) -> anyhow::Result<Vec<(ActorCase, anyhow::Result<Measurements>)>> {
     let (sender_core, host_core) = cores.unzip();
     let secret = ClusterSecret::generate();
-    let (_host, address) = start_host(&secret, host_core)?;
+    let (_host, address) = start_host(HostKind::Single, &secret, host_core)?;
     let cases = cases.to_vec();
     parts::on_thread(sender_core, move || parts::measure(&address, secret, &cases, load, host_core))
 }

@@ -26,7 +26,7 @@ pub(super) struct EchoCounter {
 }
 
 impl EchoCounter {
-    fn new() -> EchoCounter {
+    pub(super) fn new() -> EchoCounter {
         EchoCounter { count: 0, sum: 0 }
     }
 }
@@ -45,11 +45,23 @@ impl Actor for EchoCounter {
 #[remote(EchoCounter)]
 pub(super) struct Ping([u8; 32], [u8; 32]);
 
+impl Ping {
+    pub(super) fn new(number: u64) -> Ping {
+        Ping([number as u8; 32], [7; 32])
+    }
+}
+
 /// 64 bytes, which the actor counts.
 #[derive(Serialize, Deserialize, Message, RemoteMessage)]
 #[rtype(result = "()")]
 #[remote(EchoCounter)]
 pub(super) struct CountedBlock([u8; 32], [u8; 32]);
+
+impl CountedBlock {
+    pub(super) fn new(number: u64) -> CountedBlock {
+        CountedBlock([number as u8; 32], [7; 32])
+    }
+}
 
 /// Requests the number of counted messages and the sum of their first bytes, and resets both.
 #[derive(Serialize, Deserialize, Message, RemoteMessage)]
@@ -91,13 +103,13 @@ impl Handler<HowMany> for EchoCounter {
     }
 }
 
-/// Starts the node of one end. The node and its actors run on this thread.
-async fn node(join: Option<&str>, secret: ClusterSecret) -> anyhow::Result<Node> {
+/// Starts a node on the current runtime.
+pub(super) async fn start_node(role: NodeRole, join: Option<&str>, secret: ClusterSecret) -> anyhow::Result<Node> {
     let config = NodeConfig {
         listen: vec![parse_addr("/ip4/127.0.0.1/tcp/0")?],
         join: join.map(parse_addr).transpose()?.into_iter().collect(),
         secret: Some(secret),
-        ..NodeConfig::new(NodeRole::Service)
+        ..NodeConfig::new(role)
     };
     Ok(Node::start(config).await?)
 }
@@ -106,7 +118,7 @@ async fn node(join: Option<&str>, secret: ClusterSecret) -> anyhow::Result<Node>
 /// node's address.
 pub(super) fn host(secret: ClusterSecret, ready: impl FnOnce(String)) -> anyhow::Result<()> {
     actix::System::new().block_on(async {
-        let node = node(None, secret).await?;
+        let node = start_node(NodeRole::Service, None, secret).await?;
         node.register(NAME, EchoCounter::new().start()).await?;
         let addr = node.listen_addrs().first().context("the node has no listen address")?.to_string();
         ready(addr);
@@ -137,7 +149,7 @@ pub(super) fn measure(
     core: Option<usize>,
 ) -> anyhow::Result<Vec<(ActorCase, anyhow::Result<Measurements>)>> {
     actix::System::new().block_on(async {
-        let node = node(Some(addr), secret).await?;
+        let node = start_node(NodeRole::Service, Some(addr), secret).await?;
         let mut results = Vec::new();
         for &case in cases {
             let counter = match case {
@@ -191,7 +203,7 @@ async fn median_ask(counter: &RemoteAddr<EchoCounter>, asks: u32) -> anyhow::Res
     let mut seconds = Vec::with_capacity(asks as usize);
     // The first tenth is a warm-up: it opens the link and fills the caches.
     for number in 0..asks + asks / 10 {
-        let ping = Ping([number as u8; 32], [7; 32]);
+        let ping = Ping::new(number.into());
         let started = Instant::now();
         let pong = counter.send(ping).await?;
         if number >= asks / 10 {
@@ -206,7 +218,7 @@ async fn tell_rate(counter: &RemoteAddr<EchoCounter>, tells: u64) -> anyhow::Res
     counter.send(HowMany).await?;
     let started = Instant::now();
     for number in 0..tells {
-        counter.tell(CountedBlock([number as u8; 32], [7; 32])).await?;
+        counter.tell(CountedBlock::new(number)).await?;
     }
     counter.flush().await?;
     let seconds = started.elapsed().as_secs_f64();

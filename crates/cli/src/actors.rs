@@ -3,6 +3,7 @@
 use clap::Args;
 use serde::Serialize;
 use starling_actors::{ActorState, ActorStatus};
+use starling_core::directory::LISTED_MAX;
 
 use super::connect::connect;
 use super::connection::ConnectionOptions;
@@ -50,7 +51,13 @@ pub(super) fn actors(options: &ActorsOptions) -> Result<(), CliError> {
         }
         let actors = cluster.actors_list().await;
         cluster.shutdown().await;
-        print_text(&format_actors(&actors?, options.output)?)
+        let actors = actors?;
+        if actors.len() >= LISTED_MAX {
+            super::eprint_line(format_args!(
+                "at most {LISTED_MAX} actors are listed: the spawned ones, and the first others"
+            ));
+        }
+        print_text(&format_actors(&actors, options.output)?)
     })
 }
 

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use starling_context::NodeResources;
 use starling_core::ids::NodeId;
 use starling_core::wire::WorkerInfo;
 use starling_core::worker::PinChange;
@@ -37,6 +38,7 @@ pub struct NodeClient {
     client: Mutex<Option<Arc<JobClient>>>,
     /// Values that the node's tasks share.
     slots: Slots,
+    resources: NodeResources,
     /// Set if the node is a worker.
     pub(crate) pin_listener: OnceLock<PinListener>,
     /// Set before the node registers as a worker.
@@ -53,10 +55,24 @@ impl NodeClient {
         memory: MemoryConfig,
         store: Arc<Store>,
         runtime: Handle,
+        resources: NodeResources,
     ) -> NodeClient {
         let (client, slots) = (Mutex::default(), Slots::default());
         let (pin_listener, worker_info) = (OnceLock::new(), OnceLock::new());
-        NodeClient { mesh, leaders, actors, name, runtime, memory, store, client, slots, pin_listener, worker_info }
+        NodeClient {
+            mesh,
+            leaders,
+            actors,
+            name,
+            runtime,
+            memory,
+            store,
+            client,
+            slots,
+            resources,
+            pin_listener,
+            worker_info,
+        }
     }
 
     /// Sets the callback for pin changes by the node's tasks. It must not block.
@@ -115,6 +131,11 @@ impl NodeClient {
     /// The node's dashboard, once it has one.
     pub fn dashboard(&self) -> Arc<OnceLock<ServedDashboard>> {
         self.slots.get_or_init(OnceLock::new)
+    }
+
+    /// The values that the program has given to the node.
+    pub fn resources(&self) -> &NodeResources {
+        &self.resources
     }
 
     /// The cores and devices of the node's tasks.

@@ -108,9 +108,10 @@ impl<E> Context<E> {
         &self.invocation.entities
     }
 
-    /// The value of type `T` that the application has given to this node, such as a pool of connections.
+    /// The value of type `T` that the application has given to this node, such as a pool of connections. The node's own
+    /// `NodeHandle` is always among them.
     pub fn resource<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
-        self.invocation.entities.node.resources.read().get()
+        self.invocation.entities.node.resources.get()
     }
 }
 

@@ -8,7 +8,7 @@
 //!                +--------------------------- the owner of each shard ------------+
 //! ```
 //!
-//! - `entity`, `context`, `entity_ref`, `topics`, `error`, `resources`, `testing`: what programs use. `admin`: what
+//! - `entity`, `context`, `entity_ref`, `topics`, `error`, `testing`: what programs use. `admin`: what
 //!   operators use. `registry`: entity types, type-erased.
 //! - `router`: a node's unanswered calls, which it resends when a shard moves. `host`: a node's active entities.
 //! - `session`: a node's link to the `coordinator`, which runs on the leader, assigns shards and writes the table.
@@ -42,7 +42,6 @@ mod outbox;
 mod receipts;
 mod record;
 mod registry;
-mod resources;
 mod retries;
 mod roster;
 mod router;
@@ -73,7 +72,6 @@ pub mod embed {
     pub use crate::host::runs::polled_handler;
     pub use crate::node::{EntityService, ServiceConfig};
     pub use crate::registry::{EntityType, HandlerDef, Persistence, Registration};
-    pub use crate::resources::Resources;
     pub use crate::storage::RedbStorage;
     pub use inventory;
 }

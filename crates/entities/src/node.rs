@@ -4,9 +4,9 @@ use std::fmt;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use parking_lot::RwLock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use starling_context::NodeResources;
 use starling_core::ids::NodeId;
 use starling_core::protocol::EntityOverview;
 use starling_quorum::Quorum;
@@ -23,7 +23,6 @@ use crate::error::EntityError;
 use crate::host::{self, Host};
 use crate::ids::EntityId;
 use crate::registry::EntityType;
-use crate::resources::Resources;
 use crate::roster::Process;
 use crate::router::{self, Router};
 use crate::session::{self, Session};
@@ -90,6 +89,11 @@ impl Entities {
         self.node.session.roster().last_hosts.get(&self.node.environment.node()).cloned()
     }
 
+    /// Returns whether the caller is the handler of an entity.
+    pub fn is_called_by_handler() -> bool {
+        router::cycles::CURRENT_ENTITY.try_with(|_| ()).is_ok()
+    }
+
     /// The nodes whose clocks differ from the cluster's time.
     pub fn clock_skews(&self) -> Vec<ClockSkew> {
         self.node.session.clock_skews.lock().clone()
@@ -113,7 +117,7 @@ pub(crate) struct EntityNode {
     pub(crate) session: Session,
     pub(crate) clock: ClusterClock,
     pub(crate) topics: Topics,
-    pub(crate) resources: RwLock<Resources>,
+    pub(crate) resources: NodeResources,
     pub(crate) closed: CancellationToken,
     started: Once,
 }
@@ -185,13 +189,13 @@ pub struct ServiceConfig {
     /// False lets former owners of a shard write. Only the simulator does that, to test its own checks.
     pub is_fencing: bool,
     /// The application's values for handlers.
-    pub resources: Resources,
+    pub resources: NodeResources,
 }
 
 impl ServiceConfig {
     /// The settings of a host that never leads.
     pub fn new(types: Vec<&'static EntityType>) -> ServiceConfig {
-        ServiceConfig { types, is_host: true, quorum: None, is_fencing: true, resources: Resources::default() }
+        ServiceConfig { types, is_host: true, quorum: None, is_fencing: true, resources: NodeResources::default() }
     }
 }
 
@@ -205,6 +209,13 @@ pub struct EntityService {
 impl EntityService {
     /// Creates the service, and starts it if the program has entity types.
     pub fn start(environment: Box<dyn Environment>, config: ServiceConfig) -> EntityService {
+        let service = EntityService::new(environment, config);
+        service.start_hosting();
+        service
+    }
+
+    /// Creates the service. It runs no handler before [`start_hosting`](EntityService::start_hosting).
+    pub fn new(environment: Box<dyn Environment>, config: ServiceConfig) -> EntityService {
         let ServiceConfig { types: all_types, is_host, quorum, is_fencing, resources } = config;
         let is_unique = |name| all_types.iter().filter(|other| other.name == name).count() == 1;
         let types: Vec<_> = all_types.iter().copied().filter(|definition| is_unique(definition.name)).collect();
@@ -216,14 +227,14 @@ impl EntityService {
             session: Session::new(),
             clock: ClusterClock::default(),
             topics: Topics::default(),
-            resources: RwLock::new(resources),
+            resources,
             closed: CancellationToken::new(),
             started: Once::new(),
             types,
         });
-        if !node.types.is_empty() {
-            node.start();
-        } else if let Some(mut view) = quorum.as_ref().map(Quorum::view) {
+        if node.types.is_empty()
+            && let Some(mut view) = quorum.as_ref().map(Quorum::view)
+        {
             // The leader needs the clock of each voter, even of one without entity types.
             let voter = Arc::clone(&node);
             node.spawn(async move {
@@ -234,6 +245,13 @@ impl EntityService {
         }
         let coordinators = quorum.map(|quorum| Arc::new(Coordinators::new(Arc::clone(&node), quorum, is_fencing)));
         EntityService { entities: Entities { node }, coordinators }
+    }
+
+    /// Starts the service if the program has entity types.
+    pub fn start_hosting(&self) {
+        if !self.entities.node.types.is_empty() {
+            self.entities.node.start();
+        }
     }
 
     /// The program's handle.

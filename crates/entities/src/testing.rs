@@ -68,7 +68,7 @@ impl TestEntities {
     /// Makes a value available to [`Context::resource`](crate::Context::resource).
     #[must_use]
     pub fn with_resource<T: Send + Sync + 'static>(self, value: T) -> TestEntities {
-        self.node.resources.write().insert(value);
+        self.node.resources.insert(value);
         self
     }
 

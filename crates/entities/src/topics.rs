@@ -4,16 +4,21 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fmt;
 use std::marker::PhantomData;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::task::AtomicWaker;
+use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use starling_core::ids::NodeId;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::codec;
 use crate::entity_ref::DEADLINE_DEFAULT;
@@ -63,7 +68,8 @@ impl<M: Serialize + DeserializeOwned> Topic<M> {
     pub async fn subscribe(&self) -> Result<Subscription<M>, EntityError> {
         check_length("the name of the topic", &self.name, KEY_BYTES_MAX)?;
         let (queue, serial) = self.node.topics.add(&self.name);
-        let subscription = Subscription { topic: self.clone(), queue };
+        let closed = Box::pin(self.node.closed.clone().cancelled_owned());
+        let subscription = Subscription { topic: self.clone(), queue, closed };
         let mut confirmed = self.node.topics.confirmed.subscribe();
         with_leader(&self.node, async { drop(confirmed.wait_for(|confirmed| *confirmed >= serial).await) }).await?;
         Ok(subscription)
@@ -83,9 +89,12 @@ impl<M> fmt::Debug for Topic<M> {
 }
 
 /// Receives the messages of a [`Topic`] until it is dropped.
+///
+/// It is also a [`Stream`] of the outcomes of [`recv`](Subscription::recv), which ends when the node stops.
 pub struct Subscription<M> {
     topic: Topic<M>,
     queue: Arc<SubscriberQueue>,
+    closed: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
 impl<M: DeserializeOwned> Subscription<M> {
@@ -96,11 +105,19 @@ impl<M: DeserializeOwned> Subscription<M> {
     /// [`EntityError::Message`] for one of another type. Later messages can still be received.
     /// [`EntityError::Closed`] once the node has stopped.
     pub async fn recv(&mut self) -> Result<M, EntityError> {
-        loop {
-            if let Some(payload) = self.queue.pop()? {
-                return codec::decode(&payload).map_err(EntityError::Message);
-            }
-            self.topic.node.closed.run_until_cancelled(self.queue.wake.notified()).await.ok_or(EntityError::Closed)?;
+        self.next().await.unwrap_or(Err(EntityError::Closed))
+    }
+}
+
+impl<M: DeserializeOwned> Stream for Subscription<M> {
+    type Item = Result<M, EntityError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.queue.waker.register(context.waker());
+        match self.queue.pop() {
+            Ok(Some(payload)) => Poll::Ready(Some(codec::decode(&payload).map_err(EntityError::Message))),
+            Ok(None) => self.closed.as_mut().poll(context).map(|()| None),
+            Err(lagged) => Poll::Ready(Some(Err(lagged))),
         }
     }
 }
@@ -120,7 +137,7 @@ impl<M> fmt::Debug for Subscription<M> {
 #[derive(Default)]
 struct SubscriberQueue {
     state: Mutex<QueueState>,
-    wake: Notify,
+    waker: AtomicWaker,
 }
 
 #[derive(Default)]
@@ -140,7 +157,8 @@ impl SubscriberQueue {
             state.bytes -= state.messages.pop_front().map_or(0, |oldest| oldest.len());
             state.dropped += 1;
         }
-        self.wake.notify_one();
+        drop(state);
+        self.waker.wake();
     }
 
     fn pop(&self) -> Result<Option<Bytes>, EntityError> {

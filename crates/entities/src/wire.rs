@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 use starling_core::ids::NodeId;
-use starling_core::protocol::EntityLoad;
+use starling_core::protocol::{EntityLoad, W3cContext};
 
 use crate::clock::ClockSkew;
 use crate::error::EntityError;
@@ -34,6 +34,8 @@ pub(crate) enum ToHost<'a> {
         topic: &'a str,
         payload: Bytes,
     },
+    /// Gives the trace context of the next request. Since protocol 15.
+    Trace(W3cContext),
 }
 
 /// A message to an entity.

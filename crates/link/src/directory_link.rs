@@ -19,6 +19,7 @@ use starling_remote::{Actors, Directory, EndReason};
 use starling_runtime::mesh::{Link, Mesh, Role};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::background::spawn_on;
@@ -86,11 +87,18 @@ struct DirectoryLinkShared {
     outbox: watch::Sender<Option<Outbox<FromNode>>>,
     /// True once the directory knows the names that this node holds.
     is_confirmed: watch::Sender<bool>,
-    /// Reports that wait for a link. Locked while messages are added to the outbox, so that reports and held names stay
-    /// in order.
-    reports: Mutex<Vec<FromNode>>,
+    /// Locked while messages are added to the outbox, so that reports and held names stay in order.
+    reports: Mutex<Reports>,
     pending_requests: Mutex<HashMap<u64, oneshot::Sender<Answer>>>,
     next_request_id: AtomicU64,
+}
+
+#[derive(Default)]
+struct Reports {
+    /// The reports on spawned actors that wait for a link.
+    waiting: Vec<FromNode>,
+    /// The outbox of the current link. Released names go there already while the held ones are being reported.
+    releases: Option<Outbox<FromNode>>,
 }
 
 impl DirectoryLink {
@@ -149,8 +157,8 @@ impl DirectoryLink {
         if let Some(outbox) = &*self.shared.outbox.borrow() {
             // If the outbox is closed, the next link begins with the names that are held then.
             let _ = outbox.send([report]);
-        } else if reports.len() < REPORTS_MAX {
-            reports.push(report);
+        } else if reports.waiting.len() < REPORTS_MAX {
+            reports.waiting.push(report);
         }
     }
 
@@ -214,18 +222,7 @@ impl DirectoryLink {
         shared.protocol.store(link.protocol(), Ordering::Release);
         outbox.start(link.tx, term);
         shared.linked_at.send_replace(Some(Instant::now()));
-        {
-            let mut reports = shared.reports();
-            let names = actors.held_names();
-            let mut chunks: Vec<_> = names.chunks(NAMES_PER_MESSAGE).map(<[_]>::to_vec).collect();
-            let last = chunks.pop().unwrap_or_default();
-            let introduce = shared.introduction();
-            let names = chunks.into_iter().map(|names| FromNode::Names { names, is_last: false });
-            let all = std::iter::once(introduce).chain(names).chain([FromNode::Names { names: last, is_last: true }]);
-            // If the outbox is closed, another link follows.
-            let _ = outbox.send(all.chain(reports.drain(..)));
-            shared.outbox.send_replace(Some(outbox.clone()));
-        }
+        self.report_names(&outbox, actors).await;
         let mut messages = MessageReceiver::new(link.rx, term);
         let reading = async {
             while let Some(messages) = next_messages(&mut messages, link.peer).await {
@@ -237,12 +234,37 @@ impl DirectoryLink {
             () = shared.leaders.later_than(term) => tracing::debug!("another node leads"),
         }
         {
-            let _reports = shared.reports();
+            let mut reports = shared.reports();
+            reports.releases = None;
             shared.outbox.send_replace(None);
         }
         outbox.close();
         // Pending requests are retried by their callers.
         shared.pending_requests().clear();
+    }
+
+    /// Begins a link with the names that this node holds, and then opens it for requests. A node may hold a million, so
+    /// other tasks run between two batches.
+    async fn report_names(&self, outbox: &Outbox<FromNode>, actors: &Actors) {
+        let shared = &*self.shared;
+        // If the outbox is closed, another link follows.
+        let _ = outbox.send([shared.introduction()]);
+        shared.reports().releases = Some(outbox.clone());
+        let mut last_name = String::new();
+        loop {
+            {
+                let mut reports = shared.reports();
+                let names = actors.held_names_after(&last_name, NAMES_PER_MESSAGE);
+                last_name = names.last().map(|held| held.name.clone()).unwrap_or_default();
+                let is_last = names.len() < NAMES_PER_MESSAGE;
+                if outbox.send([FromNode::Names { names, is_last }]).is_err() || is_last {
+                    let _ = outbox.send(reports.waiting.drain(..));
+                    shared.outbox.send_replace(Some(outbox.clone()));
+                    return;
+                }
+            }
+            yield_now().await;
+        }
     }
 
     fn handle_message(&self, message: ToNode, actors: &Actors) {
@@ -285,7 +307,7 @@ impl Directory for DirectoryLink {
         let may_lead = |role: Role| matches!(role, Role::Scheduler | Role::Auto);
         let was_linked = linked_at.borrow().is_some();
         // A partitioned node sees no other members.
-        mesh.members().iter().any(|member| may_lead(member.info.role)) || was_linked && !leaders.have_left(mesh)
+        mesh.has_member(|member| may_lead(member.info.role)) || was_linked && !leaders.have_left(mesh)
     }
 
     fn ask(&self, actors: &Actors, question: Ask) -> BoxFuture<'static, Result<Answer, String>> {
@@ -319,8 +341,7 @@ impl Directory for DirectoryLink {
     }
 
     fn release(&self, name: String, actor: u64) {
-        let _reports = self.shared.reports();
-        if let Some(outbox) = &*self.shared.outbox.borrow() {
+        if let Some(outbox) = &self.shared.reports().releases {
             // If the outbox is closed, the next link's initial report omits the name.
             let _ = outbox.send([FromNode::Released { name, actor }]);
         }
@@ -337,7 +358,7 @@ impl DirectoryLinkShared {
         self.spawner.as_ref().and_then(Weak::upgrade)
     }
 
-    fn reports(&self) -> MutexGuard<'_, Vec<FromNode>> {
+    fn reports(&self) -> MutexGuard<'_, Reports> {
         self.reports.lock()
     }
 

@@ -20,25 +20,28 @@ use starling_runtime::command::command_name;
 use starling_runtime::executor::current_task;
 use starling_runtime::mesh::{Access, Link, LinkTerms, Mesh, Role};
 use tokio::runtime::Handle;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::addr::RemoteAddr;
 use crate::deadlock::Waits;
 use crate::end::EndReason;
 use crate::error::{RegisterError, RemoteError};
 use crate::group::Group;
-use crate::hosted::{ActorTable, HostedActor};
-use crate::metrics::ActorMetrics;
+use crate::hosted::HostedActor;
+use crate::metrics::{ActorMetrics, restart_sampling};
 use crate::outgoing::SendQueue;
 use crate::peer::{LinkLost, RemotePeer, RemoteTarget};
 use crate::serve;
 use crate::spawned::Snapshots;
+use crate::table::ActorTable;
 use crate::wire::{ActorId, ActorInfo, NAME_BYTES_MAX, ToHost};
 
 /// The timeout of a request to another node.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time between two checks for hosted actors that have stopped. actix does not report an actor's end.
-const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval at which a node with actors restarts the sampling of their handling times.
+const SAMPLING_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval at which a node without actors checks whether its mesh has ended.
+const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 /// The number of nodes that are queried concurrently.
 pub(crate) const CONCURRENT_QUERIES: usize = 32;
 
@@ -170,13 +173,19 @@ impl Actors {
         Box::pin(serve::serve(link, self.clone()))
     }
 
-    /// Periodically removes hosted actors that have stopped, until the mesh shuts down.
+    /// Removes hosted actors that have stopped, until the mesh shuts down.
     pub async fn look_after(&self) {
+        let table = &self.shared.table;
+        let mut sample_at = Instant::now();
         while !self.shared.mesh.is_closed() {
-            // An idle node seldom wakes, but has to notice the end of the mesh.
-            drop(tokio::time::timeout(20 * SWEEP_INTERVAL, self.shared.table.wait_until_nonempty()).await);
-            tokio::time::sleep(SWEEP_INTERVAL).await;
-            self.release(self.shared.table.sweep());
+            tokio::select! {
+                () = table.observations.wait_for_unobserved() => self.release(table.remove_ended()),
+                () = table.filled.notified() => sample_at = Instant::now() + SAMPLING_INTERVAL,
+                () = sleep_until(sample_at) => {
+                    restart_sampling();
+                    sample_at = Instant::now() + if table.is_empty() { IDLE_INTERVAL } else { SAMPLING_INTERVAL };
+                }
+            }
         }
         self.close();
     }
@@ -240,6 +249,12 @@ impl Actors {
     /// The metrics of all actors that this node hosts, ordered by name.
     pub fn metrics(&self) -> Vec<ActorMetrics> {
         self.shared.table.metrics()
+    }
+
+    /// The metrics of the actors with the deepest mailboxes. It visits all actors, so call it where blocking is allowed.
+    #[doc(hidden)]
+    pub fn busiest_metrics(&self, count: usize) -> Vec<ActorMetrics> {
+        self.shared.table.busiest_metrics(count)
     }
 
     /// Adds an actor to a group, which may have many members on all nodes. The membership ends with the actor or its

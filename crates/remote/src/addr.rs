@@ -77,6 +77,14 @@ impl<A: Actor> RemoteAddr<A> {
         RemoteAddr { address: Address::new(actors, Some(type_name::<A>()), parts), actor: PhantomData }
     }
 
+    /// Marks a new address, which has no clones yet.
+    pub(crate) fn on_demand(mut self) -> RemoteAddr<A> {
+        if let Some(address) = Arc::get_mut(&mut self.address) {
+            address.is_on_demand = true;
+        }
+        self
+    }
+
     /// The node that hosts the actor, as far as this address knows.
     pub fn node(&self) -> NodeId {
         self.address.location().0
@@ -179,8 +187,7 @@ impl<A: Actor> RemoteAddr<A> {
     }
 
     /// Waits until the actor has ended or its node is gone, and returns the reason. This watches the actor that the
-    /// address leads to at the time of the call, not later holders of its name. The end is noticed within about 100 ms,
-    /// since actix does not report it.
+    /// address leads to at the time of the call, not later holders of its name.
     ///
     /// # Errors
     /// [`RemoteError::NotBound`] if the address belongs to no node.

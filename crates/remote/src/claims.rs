@@ -107,7 +107,7 @@ impl Actors {
 
     fn withdraw(&self, hosted: &HostedActor) {
         self.table().remove(hosted.id);
-        self.release([(hosted.status.name.clone(), hosted.id)]);
+        self.release([(hosted.status.name.to_string(), hosted.id)]);
     }
 
     #[inline(never)]
@@ -128,7 +128,7 @@ impl Actors {
 
     async fn claim_at_directory(&self, hosted: &HostedActor) -> Result<(), RegisterError> {
         let name = &hosted.status.name;
-        let claim = Ask::Claim { name: name.clone(), actor: hosted.id, type_name: hosted.type_name.to_owned() };
+        let claim = Ask::Claim { name: name.to_string(), actor: hosted.id, type_name: hosted.type_name.to_owned() };
         match self.ask_for_name(name, claim).await {
             Ok(Answer::Done) => Ok(()),
             Ok(Answer::Taken(node)) => Err(taken(name, node)),

@@ -17,18 +17,20 @@ use futures::FutureExt;
 use futures::future::{Either, select};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use starling_context::Trace;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::task::{self, LocalSet};
 use tracing::{Instrument, Span};
 
 use crate::deadlock::caller::{PrivateHandler, RunningHandler, note_actor_task};
-use crate::end::{EndReason, PanicObserver};
+use crate::end::{EndObserver, EndReason};
 use crate::hosted::HostedStatus;
 use crate::message::{Accepts, RemoteMessage};
 use crate::metrics::Sample;
 use crate::receipt::{FlowControl, Receipt, Reply};
-use crate::spans::{InstrumentedActorFuture, TraceContext, handler_span};
+use crate::spans::{InstrumentedActorFuture, handler_span};
+use crate::turns::yield_if_turn_is_over;
 use crate::wire::NoReply;
 
 /// An envelope: a message for an actor, with the reply channel to its sender.
@@ -43,7 +45,7 @@ enum Delivery<M: RemoteMessage> {
 struct QueuedMessage<M: RemoteMessage> {
     message: M,
     channel: ReplyChannel<M::Result>,
-    trace: Option<Box<TraceContext>>,
+    trace: Option<Trace>,
     /// Takes a local request back to its sender.
     return_tx: Option<oneshot::Sender<M>>,
 }
@@ -78,7 +80,7 @@ pub(crate) enum Control {
     FlushMarker(Arc<dyn FlowControl>),
     /// Is dropped once the handlers of all earlier messages have started.
     Barrier(Box<dyn Send + Sync>),
-    Observe(PanicObserver),
+    Observe(EndObserver),
 }
 
 /// Where the outcome of a message goes. Dropping it reports that the message was not handled.
@@ -96,7 +98,7 @@ impl<M: RemoteMessage> Message for Delivered<M> {
 }
 
 impl<M: RemoteMessage> Delivered<M> {
-    pub(crate) fn new(message: M, channel: ReplyChannel<M::Result>, trace: Option<TraceContext>) -> Delivered<M> {
+    pub(crate) fn new(message: M, channel: ReplyChannel<M::Result>, trace: Option<Trace>) -> Delivered<M> {
         Delivered::returnable(message, channel, trace, None)
     }
 
@@ -104,10 +106,10 @@ impl<M: RemoteMessage> Delivered<M> {
     pub(crate) fn returnable(
         message: M,
         channel: ReplyChannel<M::Result>,
-        trace: Option<TraceContext>,
+        trace: Option<Trace>,
         return_tx: Option<oneshot::Sender<M>>,
     ) -> Delivered<M> {
-        Delivered(Some(Delivery::Message(QueuedMessage { message, channel, trace: trace.map(Box::new), return_tx })))
+        Delivered(Some(Delivery::Message(QueuedMessage { message, channel, trace, return_tx })))
     }
 
     pub(crate) fn control(control: Control) -> Delivered<M> {
@@ -119,11 +121,15 @@ impl<M: RemoteMessage> Delivered<M> {
     pub fn hand_to<A: Accepts<M>>(mut self, actor: &mut A, context: &mut Context<A>) {
         let Some(delivery) = self.0.take() else { return };
         match delivery {
-            Delivery::Message(queued) => run_handler(actor, context, queued),
+            Delivery::Message(queued) => {
+                run_handler(actor, context, queued);
+                yield_if_turn_is_over(context);
+            }
             Delivery::Control(Control::FlushMarker(batch)) => drop(batch),
             Delivery::Control(Control::Barrier(signal)) => drop(signal),
             Delivery::Control(Control::Observe(observer)) => {
                 note_actor_task(observer.status());
+                observer.index_task();
                 context.spawn(wrap_future(observer.run()));
             }
         }
@@ -136,7 +142,7 @@ fn run_handler<A: Accepts<M>, M: RemoteMessage>(actor: &mut A, context: &mut Con
     if status.is_some_and(|status| status.is_cut.load(Ordering::Acquire)) {
         return QueuedMessage { message, channel, trace, return_tx }.abandon();
     }
-    let span = trace.map(|parent| handler_span(*parent, status.map(|status| &*status.name), M::DEF.name));
+    let span = trace.map(|trace| handler_span(&trace, status.map(|status| &*status.name), M::DEF.name));
     let _entered = span.as_ref().map(Span::enter);
     let sample = status.and_then(|status| status.stats.start());
     let outcome = catch_unwind(AssertUnwindSafe(|| <A as Handler<M>>::handle(actor, message, context)));

@@ -13,7 +13,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join_all, poll_immediate};
+use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::actors::{Actors, REQUEST_TIMEOUT};
@@ -133,7 +134,7 @@ impl HostedActor {
         wait_until(deadlines.leaving_at_least(deadlines.stragglers_timeout).handlers, || self.is_drained()).await;
         self.status.is_cut.store(true, Ordering::Release);
         if !self.is_drained() {
-            let (actor, messages) = (&self.status.name, self.unsettled());
+            let (actor, messages) = (&*self.status.name, self.unsettled());
             tracing::warn!(actor, messages, "an actor has not finished in time: queued and running handlers are cut");
             let may_block_itself = self.drain.is_awaited.load(Ordering::Acquire);
             if !may_block_itself && timeout_at(deadlines.blocked, self.send_barrier()).await.is_err() {
@@ -156,7 +157,7 @@ async fn wait_until(deadline: Instant, is_done: impl Fn() -> bool) {
 impl Actors {
     /// Tells other nodes to stop sending to the actors of this node, which is leaving.
     pub fn begin_draining(&self) {
-        self.table().all().iter().for_each(|hosted| hosted.begin_drain(hosted.status.is_spawned));
+        self.table().all().for_each(|hosted| hosted.begin_drain(hosted.status.is_spawned));
     }
 
     /// Returns whether a draining actor is idle or gone.
@@ -168,7 +169,7 @@ impl Actors {
     pub fn are_all_drained(&self) -> bool {
         // Actors may have been registered meanwhile.
         self.begin_draining();
-        let are_idle = || self.table().all().iter().all(|hosted| hosted.is_drained());
+        let are_idle = || self.table().all().all(|hosted| hosted.is_drained());
         // During one pass, a handler may send to an actor that was checked already, and end.
         are_idle() && are_idle()
     }
@@ -183,9 +184,17 @@ impl Actors {
     /// Drains all actors of a leaving node. They answer each other until all are idle.
     pub async fn finish_all_handlers(&self, deadlines: DrainDeadlines) {
         wait_until(deadlines.handlers, || self.are_all_drained()).await;
-        let hosted = self.table().all();
-        join_all(hosted.iter().map(|hosted| hosted.finish_handlers(deadlines))).await;
-        for hosted in hosted.iter().filter(|hosted| hosted.is_connected()) {
+        // Most actors are idle, and finish at once. Their futures would take more memory than they do.
+        let mut busy = Vec::new();
+        for hosted in self.table().all() {
+            let mut finishing = Box::pin(async move { hosted.finish_handlers(deadlines).await });
+            if poll_immediate(&mut finishing).await.is_none() {
+                busy.push(finishing);
+            }
+            consume_budget().await;
+        }
+        join_all(busy).await;
+        for hosted in self.table().all().filter(|hosted| hosted.is_connected()) {
             hosted.status.set_end_reason(EndReason::NodeShutdown);
         }
     }
@@ -206,6 +215,11 @@ impl Actors {
         wait_until(deadline_after(REQUEST_TIMEOUT), || queues.iter().all(|queue| queue.is_flushed())).await;
     }
 
+    /// Returns whether the caller is one of this node's actors.
+    pub fn is_called_by_actor(&self) -> bool {
+        calling_actor(self.table(), self.node()).is_some()
+    }
+
     /// Exempts the caller from drains, if it is one of this node's actors.
     pub fn exempt_caller(&self) -> Option<ExemptHandler> {
         let caller = calling_actor(self.table(), self.node())?;
@@ -217,7 +231,7 @@ impl Actors {
     /// Completes when the caller's own actor is told to stop for good, if it has this name. Otherwise it never completes.
     pub async fn wait_for_own_stop(&self, name: &str) {
         let caller = calling_actor(self.table(), self.node()).map(|caller| caller.hosted.status.clone());
-        let Some(status) = caller.filter(|status| status.name == name) else { return std::future::pending().await };
+        let Some(status) = caller.filter(|status| &*status.name == name) else { return std::future::pending().await };
         while status.end_reason() != Some(&EndReason::Stopped) {
             sleep(POLL_INTERVAL).await;
         }

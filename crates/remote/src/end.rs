@@ -1,13 +1,22 @@
 //! The end of an actor, and how its node learns the reason.
 
 use std::any::Any;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 
+use futures::FutureExt;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::task::Id as TaskId;
 
 use crate::hosted::HostedStatus;
+use crate::wire::ActorId;
 
 /// The longest panic message that watchers get, in bytes.
 const PANIC_MESSAGE_BYTES_MAX: usize = 1024;
@@ -30,8 +39,8 @@ pub enum EndReason {
     Stopped,
     /// The actor has panicked.
     Panicked {
-        /// The start of the panic's message. A registered actor has one only if it panicked in the call of a remote
-        /// message's handler, and not in a future, a timer or the handler of a plain actix message.
+        /// The start of the panic's message. Unless it is spawned or was started by `start_actor_on`, an actor has one
+        /// only if it panicked in the call of a remote message's handler, and not in a future or a timer.
         message: Option<String>,
     },
     /// The actor's node has unregistered it. The actor itself may still run.
@@ -64,36 +73,104 @@ pub(crate) async fn wait_for_end(mut end: EndWatch) -> EndReason {
     end.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone()).unwrap_or(EndReason::Unknown)
 }
 
-/// A value in the actor's context, which is dropped with it. actix reports no panic, but drops the context while the
-/// thread unwinds.
-pub(crate) struct PanicObserver {
+/// What the observers of a node's actors have reported.
+#[derive(Default)]
+pub(crate) struct Observations {
+    /// The actors whose observers were dropped. Each has one at a time, which bounds this list.
+    unobserved: Mutex<Vec<ActorId>>,
+    has_unobserved: Notify,
+    /// The task of each observed actor's context.
+    tasks: Mutex<BTreeSet<(TaskId, ActorId)>>,
+}
+
+impl Observations {
+    pub(crate) fn take_unobserved(&self) -> Vec<ActorId> {
+        std::mem::take(&mut self.unobserved.lock())
+    }
+
+    pub(crate) async fn wait_for_unobserved(&self) {
+        self.has_unobserved.notified().await;
+    }
+
+    /// The ids under which the actor of this task is hosted.
+    pub(crate) fn actors_of(&self, task: TaskId) -> Vec<ActorId> {
+        self.tasks.lock().range((task, 0)..=(task, ActorId::MAX)).map(|(_, actor)| *actor).collect()
+    }
+}
+
+/// A value in the actor's context, which is dropped with it. actix reports neither an end nor a panic, but drops the
+/// context while the thread unwinds.
+pub(crate) struct EndObserver {
     status: Arc<HostedStatus>,
+    observations: Arc<Observations>,
     hosting: oneshot::Receiver<()>,
 }
 
-impl PanicObserver {
+impl EndObserver {
     /// Creates an observer, which runs until the returned sender is dropped.
-    pub(crate) fn new(status: Arc<HostedStatus>) -> (PanicObserver, oneshot::Sender<()>) {
+    pub(crate) fn new(
+        status: Arc<HostedStatus>,
+        observations: Arc<Observations>,
+    ) -> (EndObserver, oneshot::Sender<()>) {
         let (hosting_tx, hosting) = oneshot::channel();
         status.is_observed.store(true, Ordering::Release);
-        (PanicObserver { status, hosting }, hosting_tx)
+        (EndObserver { status, observations, hosting }, hosting_tx)
     }
 
     pub(crate) fn status(&self) -> &HostedStatus {
         &self.status
     }
 
+    /// Lets the actor be found by its task, once that is noted in its status.
+    pub(crate) fn index_task(&self) {
+        if let Some(Some(task)) = self.status.task.get() {
+            self.observations.tasks.lock().insert((*task, self.status.id));
+        }
+    }
+
     /// Waits until the actor is no longer hosted. A future in its context would keep it alive beyond that.
-    pub(crate) async fn run(mut self) {
-        let _ = (&mut self.hosting).await;
+    pub(crate) fn run(mut self) -> impl Future<Output = ()> {
+        poll_fn(move |task| {
+            // The closure must own the whole observer, and not only this field.
+            let observer = &mut self;
+            observer.hosting.poll_unpin(task).map(drop)
+        })
     }
 }
 
-impl Drop for PanicObserver {
+impl Drop for EndObserver {
     fn drop(&mut self) {
-        if std::thread::panicking() {
+        if let Some(reason) = PANIC_REASON.try_with(|reason| reason.borrow().clone()).ok().flatten() {
+            self.status.set_end_reason(reason);
+        } else if std::thread::panicking() {
             self.status.set_end_reason(EndReason::Panicked { message: None });
         }
+        if let Some(Some(task)) = self.status.task.get() {
+            self.observations.tasks.lock().remove(&(*task, self.status.id));
+        }
         self.status.is_observed.store(false, Ordering::Release);
+        self.observations.unobserved.lock().push(self.status.id);
+        self.observations.has_unobserved.notify_one();
     }
+}
+
+thread_local! {
+    /// Set while an actor is dropped after its panic was caught.
+    static PANIC_REASON: RefCell<Option<EndReason>> = const { RefCell::new(None) };
+}
+
+/// Runs the future of an actor's context. After a panic, actix calls `stopping` and `stopped` when that is dropped. Here
+/// the thread has finished unwinding by then, so that a second panic does not abort the process.
+pub fn contain_panic(actor: impl Future<Output = ()> + Unpin) -> impl Future<Output = ()> {
+    let mut actor = Some(actor);
+    poll_fn(move |task| {
+        let Some(running) = &mut actor else { return Poll::Ready(()) };
+        catch_unwind(AssertUnwindSafe(|| running.poll_unpin(task))).unwrap_or_else(|panic| {
+            PANIC_REASON.set(Some(EndReason::from_panic(&*panic)));
+            // The panic hook has reported a second panic.
+            drop(catch_unwind(AssertUnwindSafe(|| drop(actor.take()))));
+            PANIC_REASON.set(None);
+            Poll::Ready(())
+        })
+    })
 }

@@ -144,6 +144,34 @@ pub enum RemoteError {
     Closed,
 }
 
+impl RemoteError {
+    /// Returns whether the actor may have handled the message, so that sending it again may repeat its effect. If this
+    /// is false, the message is known not to be handled, now or later.
+    ///
+    /// The errors of encoding count as true, since they may concern the answer. The message in a [`Refused`] is never
+    /// handled.
+    pub fn may_be_handled(&self) -> bool {
+        match self {
+            RemoteError::Stopped { .. }
+            | RemoteError::NodeLost { .. }
+            | RemoteError::Deadline { .. }
+            | RemoteError::Undelivered { .. }
+            | RemoteError::TooLarge { .. }
+            | RemoteError::Encode { .. }
+            | RemoteError::Decode { .. } => true,
+            RemoteError::Full { .. }
+            | RemoteError::UnknownMessage { .. }
+            | RemoteError::NotHeld { .. }
+            | RemoteError::GivenUp { .. }
+            | RemoteError::StateUnavailable { .. }
+            | RemoteError::WrongActor { .. }
+            | RemoteError::MembersUnknown { .. }
+            | RemoteError::NotBound
+            | RemoteError::Closed => false,
+        }
+    }
+}
+
 fn describe(known: &[u32], version: u32) -> String {
     match known {
         [] => " (it knows no message of this name)".to_owned(),

@@ -1,31 +1,27 @@
-//! The table of local actors that other nodes can send to, and flow control for local senders.
+//! A local actor that other nodes can send to, and flow control for local senders.
 
 use std::any::{TypeId, type_name};
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use actix::{Actor, Addr, Context};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use starling_core::directory::{HeldName, Incarnation};
 use starling_core::ids::NodeId;
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{Semaphore, oneshot};
 
 use crate::actors::Actors;
 use crate::deadlock::WaitKind;
 use crate::deadlock::caller::{ActorTask, Origin, is_called_by};
 use crate::delivery::Control;
 use crate::draining::DrainState;
-use crate::end::{EndReason, EndWatch, PanicObserver};
+use crate::end::{EndObserver, EndReason, Observations};
 use crate::error::RegisterError;
 use crate::link_flow::LinkFlow;
 use crate::message::{AnyAddr, DispatchTable, Handling};
 use crate::metrics::{ActorMetrics, HandlerStats};
 use crate::receipt::FlowControl;
-use crate::wire::{ActorId, ActorInfo, ClaimState, NAME_BYTES_MAX, WINDOW};
-
-/// The number of ended actors whose reasons a node remembers, for watchers that come late.
-const END_REASONS_MAX: usize = 1_024;
+use crate::wire::{ActorId, ActorInfo, ClaimState, WINDOW};
 
 /// An actor of this node that other nodes can send to.
 pub(crate) struct HostedActor {
@@ -41,17 +37,15 @@ pub(crate) struct HostedActor {
     /// The flows of the links that lead to the actor.
     links: Mutex<Vec<Weak<LinkFlow>>>,
     is_connected: fn(&AnyAddr) -> bool,
-    /// Set once the actor is no longer hosted.
-    end: watch::Sender<Option<EndReason>>,
-    /// Dropping this ends the actor's [`PanicObserver`].
-    _hosting: oneshot::Sender<()>,
-    is_removed: AtomicBool,
+    /// Dropping this ends the actor's [`EndObserver`].
+    hosting: Mutex<Option<oneshot::Sender<()>>>,
+    pub(crate) is_removed: AtomicBool,
     /// True if the actor is a member of a group, and holds no name.
-    is_group_member: bool,
+    pub(crate) is_group_member: bool,
     /// The id of the spec and the incarnation, if the cluster has spawned the actor.
     spawned: Option<(u64, Incarnation)>,
     /// True if the actor receives no messages, because it may have lost its name.
-    is_suspended: AtomicBool,
+    pub(crate) is_suspended: AtomicBool,
     /// Lookups find the actor only once it has won its name.
     pub(crate) claim: Mutex<ClaimState>,
     pub(crate) drain: DrainState,
@@ -63,13 +57,13 @@ pub(crate) struct HostedStatus {
     pub(crate) node: NodeId,
     pub(crate) id: ActorId,
     /// The name that the actor holds, or the name of its group.
-    pub(crate) name: String,
+    pub(crate) name: Arc<str>,
     /// True if the cluster has spawned the actor, and so may start a successor.
     pub(crate) is_spawned: bool,
     /// True once the time of a drain is over. No further handler starts.
     pub(crate) is_cut: AtomicBool,
     pub(crate) stats: HandlerStats,
-    /// True until the actor's [`PanicObserver`] is dropped.
+    /// True until the actor's [`EndObserver`] is dropped.
     pub(crate) is_observed: AtomicBool,
     /// The task of the actor's context. It is set before the first handler runs.
     pub(crate) task: OnceLock<Option<tokio::task::Id>>,
@@ -177,7 +171,7 @@ impl FlowControl for LocalFlow {
 }
 
 impl HostedActor {
-    fn new<A: Actor<Context = Context<A>>>(
+    pub(crate) fn new<A: Actor<Context = Context<A>>>(
         node: NodeId,
         addr: Addr<A>,
         name: &str,
@@ -190,11 +184,16 @@ impl HostedActor {
             return Err(RegisterError::Stopped);
         }
         let is_spawned = spawned.is_some();
-        let status =
-            HostedStatus { node, id: rand::random(), name: name.to_owned(), is_spawned, ..HostedStatus::default() };
+        let is_observed = AtomicBool::new(true);
+        let status = HostedStatus {
+            node,
+            id: rand::random(),
+            name: name.into(),
+            is_spawned,
+            is_observed,
+            ..HostedStatus::default()
+        };
         let status = Arc::new(status);
-        let (observer, hosting) = PanicObserver::new(status.clone());
-        control.send_control(&addr, Control::Observe(observer));
         Ok(HostedActor {
             id: status.id,
             type_name: type_name::<A>(),
@@ -205,8 +204,7 @@ impl HostedActor {
             status,
             links: Mutex::default(),
             is_connected: |addr| addr.downcast_ref::<Addr<A>>().is_some_and(Addr::connected),
-            end: watch::Sender::new(None),
-            _hosting: hosting,
+            hosting: Mutex::default(),
             is_removed: AtomicBool::new(false),
             is_group_member,
             spawned,
@@ -214,6 +212,13 @@ impl HostedActor {
             claim: Mutex::new(if is_spawned || is_group_member { ClaimState::Won } else { ClaimState::Pending }),
             drain: DrainState::default(),
         })
+    }
+
+    /// Sends the actor an observer of its end.
+    pub(crate) fn observe(&self, observations: &Arc<Observations>) {
+        let (observer, hosting) = EndObserver::new(self.status.clone(), observations.clone());
+        *self.hosting.lock() = Some(hosting);
+        self.send_control(Control::Observe(observer));
     }
 
     /// Returns whether the actor gets messages.
@@ -299,9 +304,9 @@ impl HostedActor {
         self.local.unhandled() + self.status.released.load(Ordering::Relaxed) + remote
     }
 
-    fn metrics(&self) -> ActorMetrics {
+    pub(crate) fn metrics(&self) -> ActorMetrics {
         ActorMetrics {
-            name: self.status.name.clone(),
+            name: self.status.name.to_string(),
             is_group_member: self.is_group_member,
             type_name: self.type_name.to_owned(),
             mailbox_depth: self.mailbox_depth(),
@@ -310,189 +315,12 @@ impl HostedActor {
         }
     }
 
+    pub(crate) fn held_name(&self) -> HeldName {
+        let (name, type_name) = (self.status.name.to_string(), self.type_name.to_owned());
+        HeldName { name, actor: self.id, type_name, spawned: self.spawned }
+    }
+
     pub(crate) fn info(&self) -> ActorInfo {
         ActorInfo { actor: self.id, type_name: self.type_name.to_owned() }
     }
-}
-
-/// All hosted actors of this node.
-#[derive(Default)]
-pub(crate) struct ActorTable {
-    node: NodeId,
-    added: tokio::sync::Notify,
-    inner: Mutex<ActorTableState>,
-}
-
-#[derive(Default)]
-struct ActorTableState {
-    by_id: HashMap<ActorId, Arc<HostedActor>>,
-    names: BTreeMap<String, ActorId>,
-    groups: BTreeMap<String, BTreeSet<ActorId>>,
-    /// The actors that were removed last, the oldest first.
-    end_reasons: VecDeque<(ActorId, EndReason)>,
-}
-
-impl ActorTable {
-    pub(crate) fn new(node: NodeId) -> ActorTable {
-        ActorTable { node, ..ActorTable::default() }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ActorTableState> {
-        self.inner.lock()
-    }
-
-    /// Hosts an actor under a name. The inner `Err` means that another actor of this node holds the name.
-    pub(crate) fn register<A: Actor<Context = Context<A>>>(
-        &self,
-        name: &str,
-        addr: Addr<A>,
-        spawned: Option<(u64, Incarnation)>,
-    ) -> Result<Result<Arc<HostedActor>, NameTaken>, RegisterError> {
-        check_name(name)?;
-        let hosted = Arc::new(HostedActor::new(self.node, addr, name, false, spawned)?);
-        let mut inner = self.lock();
-        if inner.names.get(name).is_some_and(|id| inner.by_id.contains_key(id)) {
-            return Ok(Err(NameTaken));
-        }
-        inner.names.insert(name.to_owned(), hosted.id);
-        inner.by_id.insert(hosted.id, hosted.clone());
-        self.added.notify_one();
-        Ok(Ok(hosted))
-    }
-
-    /// Hosts an actor as a member of a group.
-    pub(crate) fn join<A: Actor<Context = Context<A>>>(
-        &self,
-        group: &str,
-        addr: Addr<A>,
-    ) -> Result<Arc<HostedActor>, RegisterError> {
-        check_name(group)?;
-        let hosted = Arc::new(HostedActor::new(self.node, addr, group, true, None)?);
-        let mut inner = self.lock();
-        inner.groups.entry(group.to_owned()).or_default().insert(hosted.id);
-        inner.by_id.insert(hosted.id, hosted.clone());
-        self.added.notify_one();
-        Ok(hosted)
-    }
-
-    pub(crate) fn get(&self, id: ActorId) -> Option<Arc<HostedActor>> {
-        self.lock().by_id.get(&id).cloned()
-    }
-
-    pub(crate) fn named(&self, name: &str) -> Option<Arc<HostedActor>> {
-        self.holder(name).filter(|hosted| hosted.is_reachable() && hosted.claim() == ClaimState::Won)
-    }
-
-    /// The actor that holds this name, even if it is suspended or has only claimed it.
-    pub(crate) fn holder(&self, name: &str) -> Option<Arc<HostedActor>> {
-        let inner = self.lock();
-        inner.names.get(name).and_then(|id| inner.by_id.get(id)).cloned()
-    }
-
-    /// All actors that hold names, including suspended ones, and those whose claims the directory may have granted.
-    pub(crate) fn holders(&self) -> Vec<HeldName> {
-        let inner = self.lock();
-        let hosted = inner.names.values().filter_map(|id| inner.by_id.get(id));
-        let holders = hosted.map(|hosted| {
-            let (name, type_name) = (hosted.status.name.clone(), hosted.type_name.to_owned());
-            HeldName { name, actor: hosted.id, type_name, spawned: hosted.spawned }
-        });
-        holders.collect()
-    }
-
-    /// Suspends all actors that hold names, or resumes them. A suspended actor gets no messages.
-    pub(crate) fn suspend(&self, is_suspended: bool) {
-        let inner = self.lock();
-        for hosted in inner.names.values().filter_map(|id| inner.by_id.get(id)) {
-            hosted.is_suspended.store(is_suspended, Ordering::Release);
-        }
-    }
-
-    pub(crate) fn group(&self, group: &str) -> Vec<Arc<HostedActor>> {
-        let inner = self.lock();
-        let members = inner.groups.get(group).into_iter().flatten();
-        members.filter_map(|id| inner.by_id.get(id)).cloned().collect()
-    }
-
-    pub(crate) fn all(&self) -> Vec<Arc<HostedActor>> {
-        self.lock().by_id.values().cloned().collect()
-    }
-
-    pub(crate) fn metrics(&self) -> Vec<ActorMetrics> {
-        let mut metrics: Vec<_> = self.all().iter().map(|hosted| hosted.metrics()).collect();
-        metrics.sort_by(|left, right| left.name.cmp(&right.name));
-        metrics
-    }
-
-    /// Watches the end of an actor, which may have ended already.
-    pub(crate) fn watch_end(&self, id: ActorId) -> EndWatch {
-        let inner = self.lock();
-        if let Some(hosted) = inner.by_id.get(&id) {
-            return hosted.end.subscribe();
-        }
-        let ended = inner.end_reasons.iter().rfind(|(ended, _)| *ended == id);
-        watch::channel(Some(ended.map_or(EndReason::Unknown, |(_, reason)| reason.clone()))).1
-    }
-
-    /// Stops hosting the actor, and removes it from its name or its group. Unless another reason was noted, it counts
-    /// as stopped.
-    pub(crate) fn remove(&self, id: ActorId) {
-        let mut inner = self.lock();
-        let Some(hosted) = inner.by_id.remove(&id) else { return };
-        let name = &hosted.status.name;
-        if !hosted.is_group_member {
-            inner.names.remove(name);
-        } else if let Some(members) = inner.groups.get_mut(name) {
-            members.remove(&id);
-            if members.is_empty() {
-                inner.groups.remove(name);
-            }
-        }
-        let reason = hosted.status.set_end_reason(EndReason::Stopped);
-        if inner.end_reasons.len() == END_REASONS_MAX {
-            inner.end_reasons.pop_front();
-        }
-        inner.end_reasons.push_back((id, reason.clone()));
-        hosted.is_removed.store(true, Ordering::Release);
-        drop(inner);
-        hosted.end.send_replace(Some(reason.clone()));
-    }
-
-    /// Removes the actors that have stopped, and returns their names. actix does not report that an actor has stopped.
-    pub(crate) fn sweep(&self) -> Vec<(String, ActorId)> {
-        let mut released = Vec::new();
-        for hosted in self.all() {
-            hosted.status.stats.restart_sampling();
-            if hosted.has_ended() {
-                tracing::debug!(actor = hosted.type_name, "a hosted actor has ended");
-                self.remove(hosted.id);
-                if !hosted.is_group_member && hosted.spawned.is_none() {
-                    released.push((hosted.status.name.clone(), hosted.id));
-                }
-            }
-        }
-        released
-    }
-
-    /// Waits until at least one actor is hosted.
-    pub(crate) async fn wait_until_nonempty(&self) {
-        while self.lock().by_id.is_empty() {
-            self.added.notified().await;
-        }
-    }
-
-    /// Stops hosting all actors.
-    pub(crate) fn clear(&self) {
-        for hosted in self.all() {
-            hosted.status.set_end_reason(EndReason::NodeShutdown);
-            self.remove(hosted.id);
-        }
-    }
-}
-
-/// Another actor of this node holds the name.
-pub(crate) struct NameTaken;
-
-fn check_name(name: &str) -> Result<(), RegisterError> {
-    if name.is_empty() || name.len() > NAME_BYTES_MAX { Err(RegisterError::BadName(name.len())) } else { Ok(()) }
 }

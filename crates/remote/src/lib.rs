@@ -39,6 +39,7 @@ mod layout_tests;
 mod link_flow;
 mod message;
 mod metrics;
+mod on_demand;
 mod outgoing;
 mod peer;
 mod receipt;
@@ -48,9 +49,11 @@ mod sending;
 mod serve;
 mod spans;
 mod spawned;
+mod table;
 mod tells;
 #[cfg(test)]
 mod tests;
+mod turns;
 mod wire;
 
 pub use actors::{Actors, Directory, TaskHost};
@@ -58,15 +61,22 @@ pub use addr::{Asking, RemoteAddr};
 pub use delivery::Delivered;
 #[doc(hidden)]
 pub use draining::{DrainDeadlines, ExemptHandler};
+#[doc(hidden)]
+pub use end::contain_panic;
 pub use end::{EndReason, Ended};
 pub use error::{Refused, RegisterError, RemoteError};
 pub use group::{Broadcast, Group};
 pub use message::{Accepts, Handling, MessageDef, RemoteMessage};
 pub use metrics::{ActorMetrics, HandlingTimes};
+#[doc(hidden)]
+pub use on_demand::MAILBOX_CAPACITY;
+pub use on_demand::StartError;
 pub use recipient::{RecipientRequest, RemoteRecipient};
 pub use spawned::{SNAPSHOT_BYTES_MAX, SNAPSHOTS_BYTES_MAX, Snapshot};
 pub use starling_core::directory::Holder;
 pub use starling_macros::RemoteMessage;
+#[doc(hidden)]
+pub use turns::share_thread;
 pub use wire::{MESSAGE_BYTES_MAX, NAME_BYTES_MAX, Version};
 
 /// The names that generated code refers to.

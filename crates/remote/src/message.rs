@@ -12,11 +12,11 @@ use actix::{Actor, Addr, Context, Handler, Message};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use starling_codec::{DecodeError, Form, Naming};
+use starling_context::Trace;
 
 use crate::delivery::{Control, Delivered, ReplyChannel};
 use crate::layout::{Extension, find_difference, layout_of};
 use crate::receipt::{Receipt, Reply};
-use crate::spans::TraceContext;
 
 /// A message that can be sent to an actor on another node: `#[derive(RemoteMessage)]`.
 ///
@@ -117,7 +117,7 @@ pub(crate) enum LinkChannel {
 pub(crate) type AnyAddr = dyn Any + Send + Sync;
 /// Moves an `Option<Delivered<M>>` into the mailbox of an actor.
 pub(crate) type EnqueueFn = fn(&AnyAddr, &mut dyn Any);
-type DeliverFn = fn(&AnyAddr, &[u8], LinkChannel, Option<TraceContext>) -> Result<(), (DecodeError, LinkChannel)>;
+type DeliverFn = fn(&AnyAddr, &[u8], LinkChannel, Option<Trace>) -> Result<(), (DecodeError, LinkChannel)>;
 
 /// A registration: the actor accepts the message from other nodes.
 #[derive(Clone, Copy)]
@@ -150,7 +150,7 @@ impl Handling {
         addr: &AnyAddr,
         payload: &[u8],
         channel: LinkChannel,
-        trace: Option<TraceContext>,
+        trace: Option<Trace>,
     ) -> Result<(), (DecodeError, LinkChannel)> {
         (self.deliver)(addr, payload, channel, trace)
     }
@@ -164,7 +164,7 @@ fn deliver<A: Accepts<M>, M: RemoteMessage>(
     addr: &AnyAddr,
     payload: &[u8],
     channel: LinkChannel,
-    trace: Option<TraceContext>,
+    trace: Option<Trace>,
 ) -> Result<(), (DecodeError, LinkChannel)> {
     let message: M = match starling_codec::decode(payload) {
         Ok(message) => message,

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-/// The number of messages that are all timed after each [`HandlerStats::restart_sampling`].
+/// The number of messages that are all timed after each [`restart_sampling`].
 const UNSAMPLED_MESSAGES: u32 = 1_000;
 /// Of further messages, one in this many is timed. It is a prime, so that alternating message types are all sampled.
 const SAMPLE_STRIDE: u32 = 17;
@@ -63,12 +63,21 @@ impl HandlingTimes {
     }
 }
 
+/// Counts the calls of [`restart_sampling`].
+static SAMPLING_PERIOD: AtomicU32 = AtomicU32::new(0);
+
+/// Makes all actors time each of their next messages again. A node calls this ten times a second.
+pub(crate) fn restart_sampling() {
+    SAMPLING_PERIOD.fetch_add(1, Ordering::Relaxed);
+}
+
 /// The counters of one actor, which its thread writes. They share no cache line with what senders write.
 #[derive(Default)]
 #[repr(align(128))]
 pub(crate) struct HandlerStats {
-    /// The number of handlers that have started since sampling was restarted.
+    /// The number of handlers that have started in the sampling period `period`.
     recent: AtomicU32,
+    period: AtomicU32,
     handled: AtomicU64,
     sum_us: AtomicU64,
     /// The part of the sum that is below a microsecond for each message. One counter of nanoseconds would overflow
@@ -86,7 +95,11 @@ pub(crate) struct Sample {
 impl HandlerStats {
     /// Notes the start of a handler. `None` if this one is not timed.
     pub(crate) fn start(&self) -> Option<Sample> {
-        // If this overwrites a restart, the next restart makes up for it.
+        let period = SAMPLING_PERIOD.load(Ordering::Relaxed);
+        if self.period.load(Ordering::Relaxed) != period {
+            self.period.store(period, Ordering::Relaxed);
+            self.recent.store(0, Ordering::Relaxed);
+        }
         let recent = self.recent.load(Ordering::Relaxed).wrapping_add(1);
         self.recent.store(recent, Ordering::Relaxed);
         let weight = match recent.saturating_sub(UNSAMPLED_MESSAGES) {
@@ -99,18 +112,17 @@ impl HandlerStats {
 
     /// Notes the end of a handler.
     pub(crate) fn finish(&self, sample: Option<Sample>) {
-        self.handled.fetch_add(1, Ordering::Relaxed);
+        // Only the actor's thread writes, so the counters need no atomic addition.
+        let add = |counter: &AtomicU64, amount: u64| {
+            counter.store(counter.load(Ordering::Relaxed).wrapping_add(amount), Ordering::Relaxed);
+        };
+        add(&self.handled, 1);
         let Some(Sample { started, weight }) = sample else { return };
         let (elapsed, weight) = (started.elapsed(), u64::from(weight));
         let bucket = HandlingTimes::BOUNDS.partition_point(|bound| *bound < elapsed);
-        self.counts[bucket].fetch_add(weight, Ordering::Relaxed);
-        self.sum_us.fetch_add(elapsed.as_micros() as u64 * weight, Ordering::Relaxed);
-        self.sum_ns.fetch_add(u64::from(elapsed.subsec_nanos() % 1_000) * weight, Ordering::Relaxed);
-    }
-
-    /// Times all of the next messages again. The node calls this ten times a second.
-    pub(crate) fn restart_sampling(&self) {
-        self.recent.store(0, Ordering::Relaxed);
+        add(&self.counts[bucket], weight);
+        add(&self.sum_us, elapsed.as_micros() as u64 * weight);
+        add(&self.sum_ns, u64::from(elapsed.subsec_nanos() % 1_000) * weight);
     }
 
     pub(crate) fn handled(&self) -> u64 {

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use serde::de::DeserializeOwned;
 use slab::Slab;
+use starling_context::Trace;
 use starling_core::ids::NodeId;
 use starling_core::protocol::V15;
 use starling_runtime::mesh::{LinkReceiver, Mesh};
@@ -28,7 +29,6 @@ use crate::end::EndReason;
 use crate::layout::LAYOUT_BYTES_MAX;
 use crate::message::{MessageDef, MessageType};
 use crate::outgoing::{Closed, SendQueue};
-use crate::spans::TraceContext;
 use crate::tells::LostTells;
 use crate::wire::{ActorId, ActorInfo, BARRIERS_MAX, NoReply, TARGETS_MAX, ToHost, ToSender, WINDOW};
 
@@ -328,7 +328,7 @@ impl RemotePeer {
 
     /// Queues what has to precede a message: the definition of a new type, and the trace context. Returns the number of
     /// the type on this link. Whoever closes a link reports that, so errors are ignored here.
-    fn announce(&self, state: &mut RemotePeerState, message_type: &MessageType, trace: Option<TraceContext>) -> u32 {
+    fn announce(&self, state: &mut RemotePeerState, message_type: &MessageType, trace: Option<&Trace>) -> u32 {
         let existing = state.message_types.iter().position(|existing| *existing == message_type.id);
         let index = existing.unwrap_or_else(|| {
             let (MessageDef { name, version, schema }, layout) = (message_type.def, (message_type.layout)());
@@ -339,8 +339,8 @@ impl RemotePeer {
             state.message_types.push(message_type.id);
             state.message_types.len() - 1
         });
-        if let Some(trace) = trace {
-            let _ = self.send_queue.queue(&ToHost::Trace(trace));
+        if let Some(item) = trace.and_then(|trace| ToHost::trace(trace.context(), self.protocol())) {
+            let _ = self.send_queue.queue(&item);
         }
         index as u32
     }
@@ -541,7 +541,7 @@ impl RemoteTarget {
         &self,
         message_type: &MessageType,
         payload: &[u8],
-        trace: Option<TraceContext>,
+        trace: Option<&Trace>,
     ) -> Result<(), NotSent> {
         let mut state = self.peer.lock_for(message_type);
         if let Some(reason) = &state.lost {
@@ -565,7 +565,7 @@ impl RemoteTarget {
         self: &Arc<RemoteTarget>,
         message_type: &MessageType,
         payload: &[u8],
-        trace: Option<TraceContext>,
+        trace: Option<&Trace>,
     ) -> Result<oneshot::Receiver<ReplyResult>, LinkLost> {
         let (answer_tx, answer_rx) = oneshot::channel();
         let (target, request) = (self.index, PendingRequest::Actor(answer_tx, Arc::downgrade(self)));

@@ -34,6 +34,8 @@ pub(crate) struct Address {
     pub(crate) name: Option<String>,
     /// The type that a holder of the name must have. `None` if any will do.
     actor_type: Option<&'static str>,
+    /// True if the name gets its next holder only when somebody calls `lookup_or_start`, so that none is waited for.
+    pub(crate) is_on_demand: bool,
     /// The node that sends. Unset in an address that was decoded outside of a message or task.
     actors: OnceLock<Actors>,
     lost: Arc<LostTells>,
@@ -120,6 +122,7 @@ impl Address {
         Arc::new(Address {
             name,
             actor_type,
+            is_on_demand: false,
             actors: actors.map_or_else(OnceLock::new, OnceLock::from),
             lost: Arc::default(),
             is_resolving: AtomicBool::new(false),

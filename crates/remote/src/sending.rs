@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use starling_context::Trace;
 use tokio::sync::{TryAcquireError, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -17,7 +18,7 @@ use crate::message::{EnqueueFn, MessageType, RemoteMessage};
 use crate::peer::{LinkLost, NotSent, RemoteTarget, ReplyResult};
 use crate::receipt::Receipt;
 use crate::route::{Address, LOOKUP_RETRY_INTERVAL, Purpose, Route};
-use crate::spans::{TraceContext, send_span};
+use crate::spans::trace_message;
 use crate::wire::{MESSAGE_BYTES_MAX, NoReply, WINDOW, names_on_link};
 
 /// The default time limit for an answer.
@@ -126,19 +127,19 @@ impl Address {
     /// The caller has acquired a permit of the actor's window.
     fn tell_local<M: RemoteMessage>(&self, hosted: &HostedActor, enqueue: EnqueueFn, message: M) {
         let channel = ReplyChannel::Tell(self.local_receipt(hosted));
-        enqueue(&*hosted.addr, &mut Some(Delivered::new(message, channel, self.trace_tell::<M>())));
+        enqueue(&*hosted.addr, &mut Some(Delivered::new(message, channel, self.trace::<M>())));
     }
 
     /// The caller has acquired a permit of the actor's window, and room for the payload.
     fn tell_remote<M: RemoteMessage>(&self, target: &RemoteTarget, payload: &[u8]) -> Result<(), RemoteError> {
-        target.tell(&MessageType::of::<M>(), payload, self.trace_tell::<M>()).map_err(|not_sent| match not_sent {
+        target.tell(&MessageType::of::<M>(), payload, self.trace::<M>().as_ref()).map_err(|not_sent| match not_sent {
             NotSent::LinkLost(lost) => self.node_lost_error(lost),
             NotSent::Closing => self.stopped_error(),
         })
     }
 
-    fn trace_tell<M: RemoteMessage>(&self) -> Option<TraceContext> {
-        send_span(self.name.as_deref(), M::DEF.name).map(|(_, trace)| trace)
+    fn trace<M: RemoteMessage>(&self) -> Option<Trace> {
+        trace_message(self.name.as_deref(), M::DEF.name)
     }
 
     pub(crate) async fn ask<M: RemoteMessage>(
@@ -150,9 +151,10 @@ impl Address {
         let expires_at = deadline_after(deadline);
         let mut message = Some(message);
         // The span lasts until the answer.
-        let (_span, trace) = send_span(self.name.as_deref(), M::DEF.name).unzip();
+        let trace = self.trace::<M>();
         loop {
-            match timeout_at(expires_at, self.ask_once(&mut message, find, trace)).await {
+            match timeout_at(expires_at, self.ask_once(&mut message, find, trace.as_ref())).await {
+                Ok(Err(error @ RemoteError::NotHeld { .. })) if self.is_on_demand => return Err(error),
                 Ok(Err(RemoteError::NotHeld { .. } | RemoteError::Stopped { .. } | RemoteError::NodeLost { .. }))
                     if self.name.is_some()
                         && message.is_some()
@@ -171,7 +173,7 @@ impl Address {
         &self,
         message: &mut Option<M>,
         find: FindEnqueue,
-        trace: Option<TraceContext>,
+        trace: Option<&Trace>,
     ) -> Result<M::Result, RemoteError> {
         match self.route(Purpose::Ask).await? {
             Route::Local(hosted) => {
@@ -182,7 +184,7 @@ impl Address {
                 let (reply_tx, reply_rx) = oneshot::channel();
                 let (return_tx, return_rx) = hosted.status.is_spawned.then(oneshot::channel).unzip();
                 let channel = ReplyChannel::LocalAsk(receipt, reply_tx);
-                enqueue(&*hosted.addr, &mut Some(Delivered::returnable(request, channel, trace, return_tx)));
+                enqueue(&*hosted.addr, &mut Some(Delivered::returnable(request, channel, trace.cloned(), return_tx)));
                 let actors = self.actors()?;
                 let _wait = actors.note_wait((actors.node(), hosted.id), WaitKind::Answer);
                 drop(hosted);

@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use starling_context::Trace;
 use starling_core::ids::NodeId;
 use starling_core::protocol::V15;
 use starling_runtime::mesh::{Link, Offence};
@@ -23,7 +24,6 @@ use crate::link_flow::LinkFlow;
 use crate::message::{Dispatch, Handling, LinkChannel, PeerMessageType, has_opted_in};
 use crate::outgoing::SendQueue;
 use crate::receipt::Reply;
-use crate::spans::TraceContext;
 use crate::tells::TellBatch;
 use crate::wire::{
     ActorId, BARRIERS_MAX, LAYOUTS_BYTES_MAX, MESSAGES_MAX, NAME_BYTES_MAX, NoReply, TARGETS_MAX, ToHost, ToSender,
@@ -118,7 +118,7 @@ struct ServedLink {
     /// The total size of the layouts of the message types.
     layouts_bytes: usize,
     /// The trace context of the next message.
-    trace: Option<TraceContext>,
+    trace: Option<Trace>,
     targets: Vec<ServedTarget>,
     /// Targets whose end [`serve`] is to watch from now on.
     new_watches: Vec<(Arc<LinkFlow>, EndWatch)>,
@@ -154,7 +154,8 @@ impl ServedLink {
                 }
                 self.message_types.last_mut().ok_or(ProtocolError::UnknownId)?.layout = Some(layout.to_vec());
             }
-            ToHost::Trace(trace) => self.trace = Some(trace),
+            ToHost::Trace(ids) => self.trace = Some(Trace::received(ids.into())),
+            ToHost::FullTrace(context) => self.trace = Some(Trace::received(context)),
             ToHost::Bind { actor } => {
                 if self.targets.len() >= TARGETS_MAX {
                     return Err(ProtocolError::TooManyIds);

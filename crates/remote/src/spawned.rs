@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::actors::Actors;
 use crate::error::RegisterError;
-use crate::hosted::NameTaken;
+use crate::table::NameTaken;
 use crate::wire::{ActorId, ToHost, Version};
 
 /// The largest size of an encoded snapshot, in bytes.
@@ -126,7 +126,13 @@ impl Actors {
 
     /// The names that actors of this node hold.
     pub fn held_names(&self) -> Vec<HeldName> {
-        self.table().holders()
+        self.table().holders().map(|hosted| hosted.held_name()).collect()
+    }
+
+    /// Up to `count` of those names, from the one behind `name` on.
+    #[doc(hidden)]
+    pub fn held_names_after(&self, name: &str, count: usize) -> Vec<HeldName> {
+        self.table().holders_after(name, count).iter().map(|hosted| hosted.held_name()).collect()
     }
 
     /// Suspends or resumes all named actors. They are suspended while they may have lost their names, and receive no

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use starling_codec::Names;
 use starling_core::directory::Incarnation;
-use starling_core::protocol::V15;
+use starling_core::protocol::{V15, W3cContext};
 
 use crate::end::EndReason;
 use crate::spans::TraceContext;
@@ -93,6 +93,18 @@ pub(crate) enum ToHost<'a> {
     Claim { ask: u32, name: &'a str },
     /// Answers [`ToSender::Closing`]: no further tell to this actor follows. Since protocol 15.
     Closed { target: u32 },
+    /// As [`ToHost::Trace`], with flags and a `tracestate`. Since protocol 15.
+    FullTrace(W3cContext),
+}
+
+impl ToHost<'_> {
+    /// The item for a trace context. A link whose protocol is earlier, or not known yet, carries only sampled ids.
+    pub(crate) fn trace(context: &W3cContext, protocol: Option<u32>) -> Option<ToHost<'static>> {
+        if protocol >= Some(V15) {
+            return Some(ToHost::FullTrace(context.clone()));
+        }
+        (context.flags & W3cContext::SAMPLED != 0).then(|| ToHost::Trace(context.into()))
+    }
 }
 
 /// How far an actor has got with its name.

@@ -25,6 +25,7 @@ mod pipelining;
 mod preparing;
 mod run;
 mod steps;
+mod traces;
 mod waiting;
 
 use std::any::Any;
@@ -100,6 +101,7 @@ struct ExecutorShared {
     done: Box<dyn Fn(Event) + Send + Sync>,
     fingerprint_listener: OnceLock<Box<dyn Fn(OutputFingerprint) + Send + Sync>>,
     step_listener: OnceLock<steps::StepListener>,
+    traces: traces::TaskTraces,
     /// The threads, for profiles.
     task_threads: Arc<TaskThreads>,
     state: Mutex<ExecutorState>,
@@ -180,6 +182,7 @@ impl Executor {
             done: Box::new(done),
             fingerprint_listener: OnceLock::new(),
             step_listener: OnceLock::new(),
+            traces: traces::TaskTraces::default(),
             task_threads: Arc::default(),
             state: Mutex::default(),
             wake: Condvar::new(),
@@ -371,11 +374,13 @@ impl ExecutorShared {
         let mut should_spin = false;
         while let Some(execution) = self.next(thread_index, &mut claim, &mut should_spin) {
             set_current(Some((execution.task, execution.attempt, execution.user_priority)), Some(Arc::clone(&claim)));
+            let span = self.traces.enter(&execution);
             let event = run(&execution, &self.store, &claim, |fingerprint| {
                 if let Some(listener) = self.fingerprint_listener.get() {
                     listener(OutputFingerprint { task: execution.task, attempt: execution.attempt, fingerprint });
                 }
             });
+            drop(span);
             set_current(None, None);
             self.release_slot(thread_index);
             if let Some(event) = event {

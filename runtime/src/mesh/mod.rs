@@ -416,6 +416,12 @@ impl Mesh {
         self.shared().view.borrow().members.values().map(|member| Member::clone(member)).collect()
     }
 
+    /// Returns whether a live member matches. Unlike [`members`](Mesh::members), it copies none.
+    #[doc(hidden)]
+    pub fn has_member(&self, predicate: impl Fn(&Member) -> bool) -> bool {
+        self.shared().view.borrow().members.values().any(|member| predicate(member))
+    }
+
     /// A live member.
     pub fn member(&self, node: NodeId) -> Option<Member> {
         self.shared().member(node)

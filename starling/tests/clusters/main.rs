@@ -14,6 +14,8 @@ mod delayed;
 mod detached;
 mod joining;
 mod life_cycle;
+mod light_actors;
+mod node_handle;
 mod performance;
 mod profile;
 #[cfg(all(feature = "array-linalg", feature = "array-zarr", feature = "formats", feature = "frame"))]

@@ -9,3 +9,4 @@ mod crashes;
 mod operations;
 mod program;
 mod topics;
+mod traces;

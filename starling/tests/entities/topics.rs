@@ -1,5 +1,6 @@
 //! Publish and subscribe.
 
+use futures::StreamExt;
 use starling::entities::EntityError;
 
 use crate::common::two_nodes;
@@ -31,4 +32,19 @@ async fn subscribers_get_each_message_in_order_and_a_slow_one_delays_nobody() {
 
     second.shutdown().await;
     assert_eq!(remote.recv().await, Err(EntityError::Closed));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_subscription_is_a_stream_that_ends_with_its_node() {
+    let (first, second, _directory) = two_nodes().await;
+    let handle = second.handle();
+    let mut numbers = handle.entities().topic::<u32>("numbers").subscribe().await.unwrap();
+    let topic = first.entities().topic::<u32>("numbers");
+    for number in 0..3 {
+        topic.publish(&number).await.unwrap();
+    }
+    assert_eq!(numbers.by_ref().take(3).collect::<Vec<_>>().await, [Ok(0), Ok(1), Ok(2)]);
+
+    let (rest, ()) = tokio::join!(numbers.count(), handle.shutdown());
+    assert_eq!(rest, 0);
 }

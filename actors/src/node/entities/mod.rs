@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, sink, stream};
 use parking_lot::Mutex;
 use starling_client::Cluster;
+use starling_context::NodeResources;
 use starling_core::ids::{NodeId, Term};
 use starling_entities::embed::{
     ConnectError, Connection, EntityService, EntityType, Environment, Presence, ServiceConfig, polled_handler,
@@ -59,6 +60,16 @@ impl Node {
 }
 
 impl NodeHandle {
+    /// As [`Node::entity`].
+    pub fn entity<E: Registered>(&self, key: impl AsRef<str>) -> EntityRef<E> {
+        self.entities.entity(key)
+    }
+
+    /// As [`Node::entities`]. It also has the topics.
+    pub fn entities(&self) -> &Entities {
+        &self.entities
+    }
+
     /// As [`Node::entity_metrics`].
     ///
     /// # Errors
@@ -106,12 +117,14 @@ pub(super) struct NodeEntities {
 }
 
 impl NodeEntities {
-    pub(super) fn start(
+    /// Creates the entities, which run once their service [starts hosting](EntityService::start_hosting).
+    pub(super) fn new(
         mesh: &Mesh,
         leaders: &Leaders,
         role: NodeRole,
         options: &MeshOptions,
         quorum: Option<Quorum>,
+        resources: NodeResources,
     ) -> NodeEntities {
         let handlers = Arc::new(HandlerThreads::default());
         let environment = MeshEnvironment {
@@ -124,10 +137,10 @@ impl NodeEntities {
         let config = ServiceConfig {
             is_host: role != NodeRole::Scheduler && !options.hosts_no_entities,
             quorum,
-            resources: options.entity_resources.clone(),
+            resources,
             ..ServiceConfig::new(EntityType::linked())
         };
-        let (service, mut crash_reporter) = (EntityService::start(Box::new(environment), config), JoinSet::new());
+        let (service, mut crash_reporter) = (EntityService::new(Box::new(environment), config), JoinSet::new());
         let (reporting, mut crashes) = (service.clone(), crashes::subscribe());
         crash_reporter.spawn(async move {
             while let Ok(crash) = crashes.recv().await {

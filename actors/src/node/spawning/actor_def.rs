@@ -17,6 +17,7 @@ use tokio::sync::watch;
 
 use super::state_codec::StateCodec;
 use crate::node::snapshots::ActorSnapshot;
+use crate::node::threads::Threads;
 use starling_client::NodeClient;
 use starling_client::{ActorEnv, BoxError, RemoteActor, Snapshot};
 
@@ -27,6 +28,8 @@ const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_millis(10);
 pub struct ActorDef {
     type_name: fn() -> &'static str,
     pub(super) has_snapshots: bool,
+    /// `None` if the type has not chosen.
+    pub(super) threads: Option<Threads>,
     start: fn(ActorInit) -> Result<StartedActor, BoxError>,
 }
 
@@ -55,12 +58,18 @@ pub(super) struct StartedActor {
 impl ActorDef {
     /// Describes a type whose actors are created from their arguments alone.
     pub const fn of<A: RemoteActor>() -> ActorDef {
-        ActorDef { type_name: type_name::<A>, has_snapshots: false, start: create_from_args::<A> }
+        ActorDef { type_name: type_name::<A>, has_snapshots: false, threads: None, start: create_from_args::<A> }
     }
 
     /// Describes a type whose actors are also restored from snapshots.
     pub const fn with_snapshots<A: Snapshot>() -> ActorDef {
-        ActorDef { type_name: type_name::<A>, has_snapshots: true, start: restore_from_snapshot::<A> }
+        ActorDef { type_name: type_name::<A>, has_snapshots: true, threads: None, start: restore_from_snapshot::<A> }
+    }
+
+    /// Lets the actors of this type run on these threads.
+    #[must_use]
+    pub const fn on(self, threads: Threads) -> ActorDef {
+        ActorDef { threads: Some(threads), ..self }
     }
 
     fn linked() -> &'static BTreeMap<&'static str, &'static ActorDef> {

@@ -17,8 +17,8 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep_until, timeout};
 
 use super::actor_def::{ActorDef, ActorInit, StartedActor};
-use crate::node::actor_host::Arbiters;
 use crate::node::snapshots::{ActorSnapshot, Replicator, SnapshotClient};
+use crate::node::threads::ActorThreads;
 use starling_client::NodeClient;
 use starling_link::background::spawn_on;
 use starling_link::{ActorSpawner, DirectoryLink};
@@ -31,9 +31,9 @@ const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(10);
 const RESTORE_REMEDY: &str = "; start a node whose program can restore it, or to discard the state, call `stop_actor` \
                               and spawn the actor again";
 
-/// Runs spawned actors on this node, each with an arbiter of its own.
+/// Runs spawned actors on this node.
 pub(crate) struct Spawner {
-    arbiters: Arbiters,
+    threads: Arc<ActorThreads>,
     runtime: Handle,
     node_client: Arc<NodeClient>,
     snapshots: Arc<SnapshotClient>,
@@ -94,13 +94,13 @@ impl SpawnRequest {
 impl Spawner {
     /// Creates the spawner. It runs on the current tokio runtime.
     pub(crate) fn new(
-        arbiters: Arbiters,
+        threads: Arc<ActorThreads>,
         node_client: Arc<NodeClient>,
         snapshots: Arc<SnapshotClient>,
         drain_timeout: Duration,
     ) -> Spawner {
         let (runtime, count) = (Handle::current(), watch::Sender::new(0));
-        Spawner { arbiters, runtime, node_client, snapshots, drain_timeout, state: Mutex::default(), count }
+        Spawner { threads, runtime, node_client, snapshots, drain_timeout, state: Mutex::default(), count }
     }
 
     fn lock(&self) -> MutexGuard<'_, SpawnerState> {
@@ -203,9 +203,6 @@ impl Spawner {
         let has_state = state.is_some();
         let start_error =
             |problem: String| if has_state { format!("{STATE_UNAVAILABLE}{problem}{RESTORE_REMEDY}") } else { problem };
-        let arbiter = self.arbiters.create().await;
-        let arbiter =
-            arbiter.map_err(|problem| if has_state { format!("{STATE_UNAVAILABLE}{problem}") } else { problem })?;
         let (snapshots, latest_snapshot) = watch::channel(ActorSnapshot { state, ..ActorSnapshot::default() });
         let init = ActorInit {
             actors: actors.clone(),
@@ -218,18 +215,15 @@ impl Spawner {
         };
         let (created_tx, created_rx) = oneshot::channel();
         let (end_tx, end_rx) = oneshot::channel();
-        arbiter.spawn_fn(move || drop(actix::spawn(run(def, init, created_tx, end_tx))));
+        let create = Box::new(move || run(def, init, created_tx, end_tx).boxed_local());
+        let running = self.threads.start_spawned(def.threads, create).await;
+        let running =
+            running.map_err(|problem| if has_state { format!("{STATE_UNAVAILABLE}{problem}") } else { problem })?;
         let outcome = tokio::select! {
             outcome = created_rx => outcome.ok(),
             () = async { sleep_until(request.wait_for_drain_request().await.blocked).await } => None,
         };
-        let actor = match outcome.unwrap_or_else(|| Err("the node is shutting down".to_owned())) {
-            Ok(actor) => actor,
-            Err(problem) => {
-                arbiter.stop();
-                return Err(start_error(problem));
-            }
-        };
+        let actor = outcome.unwrap_or_else(|| Err("the node is shutting down".to_owned())).map_err(start_error)?;
         let mut replicator = None;
         if def.has_snapshots {
             replicator = Some(Replicator::start(&self.snapshots, spec, incarnation, latest_snapshot).await);
@@ -241,7 +235,7 @@ impl Spawner {
         directory.report(FromNode::Started { name: name.clone(), incarnation, outcome: Ok(actor) });
         let ending = async {
             tokio::select! {
-                // If the arbiter stops, the sender is dropped.
+                // If its thread ends, the sender is dropped.
                 end = end_rx => end.unwrap_or(End::Panicked),
                 () = drain_on_request(request, actor) => End::Stopped,
             }
@@ -260,7 +254,7 @@ impl Spawner {
             }
         };
         actors.let_go(actor);
-        arbiter.stop();
+        drop(running);
         Ok(end)
     }
 
@@ -349,7 +343,7 @@ async fn drain_on_request(request: &SpawnRequest, actor: u64) {
     tracing::warn!(actor = request.spec.name, "a spawned actor has not stopped in time, and takes no last snapshot");
 }
 
-/// Creates the actor on its arbiter, and runs it until it stops.
+/// Creates the actor on its thread, and runs it until it stops.
 async fn run(
     def: &'static ActorDef,
     init: ActorInit,

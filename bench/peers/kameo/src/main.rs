@@ -5,7 +5,7 @@ mod actors;
 
 use std::time::{Duration, Instant};
 
-use actors::{Counted, Remote, first_byte};
+use actors::{Counted, LocalMember, Member, Remote, first_byte, start_crowd};
 use anyhow::{anyhow, bail, ensure};
 use kameo::prelude::*;
 use libp2p::futures::StreamExt;
@@ -13,6 +13,7 @@ use libp2p::multiaddr::Protocol;
 use libp2p::swarm::SwarmEvent;
 use libp2p::{Multiaddr, Swarm, SwarmBuilder, noise, tcp, yamux};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 #[global_allocator]
@@ -24,7 +25,7 @@ const IN_FLIGHT: u64 = 64;
 /// The capacity of the actor's mailbox, the same as in the measurement of Starling.
 const MAILBOX_CAPACITY: usize = 4096;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-const NOTE: &str = "a remote tell is one with a receipt, 64 at once";
+const NOTE: &str = "a remote tell is one with a receipt; 64 remote messages at once";
 
 #[derive(Actor, RemoteActor, Default)]
 struct Counter {
@@ -69,6 +70,55 @@ impl Message<TakeTotals> for Counter {
     }
 }
 
+/// Starts a crowd, and returns its addresses. kameo's registry holds about a thousand names.
+#[derive(Serialize, Deserialize)]
+struct StartCrowd;
+
+#[remote_message]
+impl Message<StartCrowd> for Counter {
+    type Reply = Result<Vec<RemoteActorRef<Counter>>, String>;
+
+    async fn handle(&mut self, _: StartCrowd, _: &mut Context<Self, Self::Reply>) -> Self::Reply {
+        let mut addresses = Vec::new();
+        for member in start_crowd::<ActorRef<Counter>>("room").await.map_err(|error| error.to_string())? {
+            addresses.push(member.into_remote_ref().await);
+            // The actor lives as long as the process.
+            std::mem::forget(member);
+        }
+        Ok(addresses)
+    }
+}
+
+impl Member for RemoteActorRef<Counter> {
+    async fn ask(&self, number: u64) -> anyhow::Result<bool> {
+        static ASKS: Semaphore = Semaphore::const_new(IN_FLIGHT as usize);
+        let _permit = ASKS.acquire().await?;
+        let ping = Ping([first_byte(number); 32], [7; 32]);
+        Ok(RemoteActorRef::ask(self, &ping).send().await? == ping)
+    }
+}
+
+impl Member for ActorRef<Counter> {
+    async fn ask(&self, number: u64) -> anyhow::Result<bool> {
+        let ping = Ping([first_byte(number); 32], [7; 32]);
+        Ok(ActorRef::ask(self, ping).send().await.map_err(|error| anyhow!("{error}"))? == ping)
+    }
+}
+
+impl LocalMember for ActorRef<Counter> {
+    async fn start(_: String) -> anyhow::Result<ActorRef<Counter>> {
+        Ok(Counter::spawn_with_mailbox(Counter::default(), mailbox::bounded(MAILBOX_CAPACITY)))
+    }
+
+    async fn tell(&self, number: u64) -> anyhow::Result<()> {
+        Ok(ActorRef::tell(self, increment(number)).send().await?)
+    }
+
+    async fn take_totals(&self) -> anyhow::Result<Counted> {
+        ActorRef::ask(self, TakeTotals).send().await.map_err(|error| anyhow!("{error}"))
+    }
+}
+
 fn increment(number: u64) -> Increment {
     Increment([first_byte(number); 32], [7; 32])
 }
@@ -109,6 +159,12 @@ async fn host(report_address: fn(&str)) -> anyhow::Result<()> {
 struct RemoteCounter(RemoteActorRef<Counter>);
 
 impl Remote for RemoteCounter {
+    type Member = RemoteActorRef<Counter>;
+
+    async fn crowd(&self) -> anyhow::Result<Vec<RemoteActorRef<Counter>>> {
+        Ok(self.0.ask(&StartCrowd).send().await?)
+    }
+
     async fn connect(address: &str) -> anyhow::Result<RemoteCounter> {
         let mut swarm = swarm()?;
         let address: Multiaddr = address.parse()?;
@@ -167,5 +223,5 @@ async fn local(tells: u64) -> anyhow::Result<(Duration, Counted)> {
 }
 
 fn main() -> anyhow::Result<()> {
-    actors::main::<RemoteCounter>(host, local, NOTE)
+    actors::main::<RemoteCounter, ActorRef<Counter>>(host, local, NOTE)
 }

@@ -6,7 +6,7 @@ mod actors;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
-use actors::{Counted, Remote, first_byte};
+use actors::{CROWD_ACTORS, Counted, LocalMember, Member, Remote, first_byte, start_crowd};
 use anyhow::Context;
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort, call_t, pg};
 use ractor_cluster::{
@@ -18,6 +18,7 @@ use tokio::net::TcpListener;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const GROUP: &str = "counters";
+const CROWD_GROUP: &str = "crowd";
 /// The number of messages sent before yielding to other tasks. ractor's mailboxes are unbounded.
 const YIELD_INTERVAL: u64 = 256;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -53,6 +54,8 @@ enum Message {
     Increment(Block),
     #[rpc]
     TakeTotals(RpcReplyPort<Vec<u64>>),
+    /// Starts a crowd, whose actors join [`CROWD_GROUP`].
+    StartCrowd,
 }
 
 struct Counter;
@@ -79,8 +82,43 @@ impl Actor for Counter {
                 *sum += u64::from(bytes[0]);
             }
             Message::TakeTotals(reply) => reply.send(vec![std::mem::take(count), std::mem::take(sum)])?,
+            Message::StartCrowd => drop(tokio::spawn(host_crowd())),
         }
         Ok(())
+    }
+}
+
+/// The future is boxed, since its type would otherwise depend on that of the handler that starts it.
+fn host_crowd() -> std::pin::Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>> {
+    Box::pin(async {
+        let crowd = start_crowd::<ActorRef<Message>>("room").await?;
+        pg::join(CROWD_GROUP.into(), crowd.iter().map(|member| member.get_cell()).collect());
+        Ok(())
+    })
+}
+
+impl Member for ActorRef<Message> {
+    async fn ask(&self, number: u64) -> anyhow::Result<bool> {
+        let block = Block::new(number);
+        Ok(call_t!(self, Message::Ping, CALL_TIMEOUT_MS, block)? == block)
+    }
+}
+
+impl LocalMember for ActorRef<Message> {
+    async fn start(name: String) -> anyhow::Result<ActorRef<Message>> {
+        Ok(Actor::spawn(Some(name), Counter, ()).await?.0)
+    }
+
+    async fn tell(&self, number: u64) -> anyhow::Result<()> {
+        self.cast(Message::Increment(Block::new(number)))?;
+        // A cast never yields by itself.
+        tokio::task::coop::consume_budget().await;
+        Ok(())
+    }
+
+    async fn take_totals(&self) -> anyhow::Result<Counted> {
+        let counted = call_t!(self, Message::TakeTotals, CALL_TIMEOUT_MS)?;
+        Ok((*counted.first().context("nothing was counted")?, *counted.get(1).context("no sum was counted")?))
     }
 }
 
@@ -112,6 +150,21 @@ struct RemoteCounter {
 }
 
 impl Remote for RemoteCounter {
+    type Member = ActorRef<Message>;
+
+    async fn crowd(&self) -> anyhow::Result<Vec<ActorRef<Message>>> {
+        self.counter.cast(Message::StartCrowd)?;
+        let deadline = Instant::now() + CONNECT_TIMEOUT;
+        loop {
+            let members = pg::get_members(&CROWD_GROUP.into());
+            if members.len() as u64 == CROWD_ACTORS {
+                return Ok(members.into_iter().map(ActorRef::from).collect());
+            }
+            anyhow::ensure!(Instant::now() < deadline, "{} actors of the other node's crowd appeared", members.len());
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
     async fn connect(address: &str) -> anyhow::Result<RemoteCounter> {
         let node = node("driver").await?;
         client_connect(&node, address).await?;
@@ -126,8 +179,7 @@ impl Remote for RemoteCounter {
     }
 
     async fn ask(&self, number: u64) -> anyhow::Result<bool> {
-        let block = Block::new(number);
-        Ok(call_t!(self.counter, Message::Ping, CALL_TIMEOUT_MS, block)? == block)
+        self.counter.ask(number).await
     }
 
     async fn tell(&self, tells: u64) -> anyhow::Result<Counted> {
@@ -142,8 +194,7 @@ async fn tell(counter: &ActorRef<Message>, tells: u64) -> anyhow::Result<Counted
             tokio::task::yield_now().await;
         }
     }
-    let counted = call_t!(counter, Message::TakeTotals, CALL_TIMEOUT_MS)?;
-    Ok((*counted.first().context("nothing was counted")?, *counted.get(1).context("no sum was counted")?))
+    counter.take_totals().await
 }
 
 async fn local(tells: u64) -> anyhow::Result<(Duration, Counted)> {
@@ -156,5 +207,5 @@ async fn local(tells: u64) -> anyhow::Result<(Duration, Counted)> {
 }
 
 fn main() -> anyhow::Result<()> {
-    actors::main::<RemoteCounter>(host, local, NOTE)
+    actors::main::<RemoteCounter, ActorRef<Message>>(host, local, NOTE)
 }

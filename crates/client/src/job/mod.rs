@@ -41,6 +41,7 @@ mod scatter;
 mod task_stream;
 #[cfg(test)]
 mod tests;
+mod traces;
 mod versions;
 mod warnings;
 mod workers;
@@ -169,6 +170,7 @@ struct JobState {
     /// of a submission.
     kinds: FixedMap<usize, KindId>,
     labels: TaskLabels,
+    last_span: traces::LastSpan,
     /// The scheduler has accepted all tasks below this index.
     accepted: u32,
     /// All tasks below this index were sent.
@@ -314,7 +316,7 @@ impl JobClient {
         if !parts.has_priority {
             parts.options.priority = priority;
         }
-        let mut state = self.lock();
+        let mut state = self.lock_for_submission();
         let (inputs, kind) = match self.validate_call(&mut state, &parts) {
             Ok(checked) => checked,
             Err(error) => return TaskId::new(self.job, state.fail_unsent(error)),
@@ -341,7 +343,7 @@ impl JobClient {
         if let Some(foreign) = futures.iter().find(|future| !future.is_of(self)) {
             return Err(ClientError::ForeignFuture(foreign.task()));
         }
-        let mut state = self.lock();
+        let mut state = self.lock_for_submission();
         state.check_not_lost()?;
         if let Some(error) = futures.iter().find_map(|future| state.unsent_failure(future.task())) {
             return Err(error);

@@ -22,6 +22,7 @@ impl JobClient {
             let previous = std::mem::take(&mut state.workers);
             state.missing_nodes.extend(previous.into_values().map(|info| info.node));
             state.forget_locations();
+            state.last_span.forget();
             state.reset_resend_state(self.job);
             let mut messages: Vec<ClientMessage> = state.labels.take_all().into_iter().map(Into::into).collect();
             messages.extend(state.weight_message(self.job));

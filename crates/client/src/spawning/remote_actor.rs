@@ -22,7 +22,7 @@ pub type BoxError = Box<dyn Error + Send + Sync>;
 /// marked with `#[starling::actor]`.
 ///
 /// ```ignore
-/// #[starling::actor]
+/// #[starling::actor(threads = Shared)]
 /// impl RemoteActor for Counter {
 ///     type Args = u64;
 ///
@@ -111,6 +111,12 @@ impl ActorEnv {
     /// The node's handle on remote actors.
     pub fn actors(&self) -> &Actors {
         &self.actors
+    }
+
+    /// The value of type `T` that the program has given to this node, such as a pool of connections. The node's own
+    /// `NodeHandle` is always among them. All are gone once the node is dropped.
+    pub fn resource<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
+        self.node_client.resources().get()
     }
 
     /// A handle on the cluster, for actors that submit tasks. All actors and tasks of the node share this client, which

@@ -178,8 +178,8 @@ pub async fn list_actors(actors: &Actors) -> Result<Vec<ActorStatus>, ActorsErro
 }
 
 impl Cluster {
-    /// Spawns an actor on one of the cluster's nodes, on a dedicated thread. It is restarted when it fails, or when
-    /// its node is lost. The actor holds the name in the whole cluster, and runs without any client until it ends by
+    /// Spawns an actor on one of the cluster's nodes, on the threads that its type has chosen. It is restarted when it
+    /// fails, or when its node is lost. The actor holds the name in the whole cluster, and runs without any client until it ends by
     /// itself or is [stopped](Cluster::stop_actor).
     ///
     /// If an actor of this name was given up, the new one starts afresh, and the leader logs a warning.
@@ -215,7 +215,8 @@ impl Cluster {
         stop_actor(self.actors(), name.into()).await
     }
 
-    /// The actors that hold names, whether registered or spawned, in the order of the names. At most 10,000 are listed.
+    /// The actors that hold names, whether registered or spawned, in the order of the names. At most 10,000 are listed:
+    /// the spawned ones, one of each node, and the first registered ones.
     ///
     /// # Errors
     /// [`ActorsError::NotKnown`] if there is no scheduler, or no answer.

@@ -1,7 +1,8 @@
 //! The actor directory: a state machine that resolves actor names, and supervises spawned actors during one term.
 //!
 //! A new directory starts with the spawned actors in the ledger, and waits for the nodes to report their actors. It
-//! decides nothing else until all expected nodes have reported, or [`RECOVERY_US`] microseconds have passed.
+//! decides nothing else until all expected nodes have reported, or no report has made progress for [`RECOVERY_US`]
+//! microseconds.
 //!
 //! ```text
 //! spawn: Logging -> Starting -> Running -> Waiting -> Starting ...      exit or node loss, per the restart policy
@@ -18,12 +19,15 @@ use crate::ids::{NodeId, Term, Time};
 use crate::ledger::Entry;
 use crate::protocol::{GivenUpActor, V15};
 
+mod listing;
+mod registered;
 mod removal;
 mod spawned;
 #[cfg(test)]
 mod tests;
 mod wire;
 
+use self::registered::RegisteredNames;
 use self::spawned::{EndCause, SpawnPhase, SpawnedActor};
 pub use self::wire::{
     ARGS_BYTES_MAX, ActorSpec, ActorState, ActorStatus, Answer, Ask, End, FromNode, HOST_LEFT, HeldName, Holder,
@@ -39,7 +43,9 @@ pub const RECOVERY_US: u64 = 2_000_000;
 /// The time that a node keeps its names after its link was lost, in microseconds.
 pub const GRACE_US: u64 = 5_000_000;
 /// The maximum number of names.
-pub const NAMES_MAX: usize = 100_000;
+pub const NAMES_MAX: usize = 2_000_000;
+/// The limit for claims while a node speaks a protocol before 15. As a leader, it would stop the actors beyond that.
+const NAMES_BEFORE_V15_MAX: usize = 100_000;
 /// The maximum number of spawned actors.
 pub const SPAWNED_MAX: usize = 10_000;
 /// The maximum number of spawned actors on one node.
@@ -52,8 +58,6 @@ const PENDING_MAX: usize = 65_536;
 const TYPES_MAX: usize = 4_096;
 /// The number of permanently failed actors whose reason is remembered.
 const FAILED_MAX: usize = 1_024;
-/// The number of released names whose last registration is retained.
-const FREED_MAX: usize = 10_000;
 
 /// A link of a node or client to the directory. An id is never used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -128,9 +132,9 @@ pub struct Directory {
     nodes: BTreeMap<NodeId, KnownNode>,
     links: BTreeMap<LinkId, NodeId>,
     /// All and only the names of actors that were registered by their nodes, not spawned.
-    registered: BTreeMap<String, Holder>,
-    /// The last registration of these names, and of some that are free.
-    registrations: BTreeMap<String, Registration>,
+    registered: RegisteredNames,
+    /// True if all nodes speak protocol 15.
+    is_upgraded: bool,
     /// All and only the names of spawned actors.
     spawned: BTreeMap<String, SpawnedActor>,
     /// The size of the spawned actors' arguments, in bytes.
@@ -145,14 +149,6 @@ pub struct Directory {
     pending: Vec<(ReplyTo, Ask)>,
 }
 
-/// The last actor that has registered a name.
-#[derive(Debug)]
-struct Registration {
-    actor: (NodeId, u64),
-    /// The number of actors that had the name before.
-    restarts: u32,
-}
-
 /// A node or client that has, or had, a link.
 #[derive(Debug, Default)]
 struct KnownNode {
@@ -163,12 +159,12 @@ struct KnownNode {
     /// True if the node drains an actor that is stopped for good, and reports its end.
     reports_stops: bool,
     /// All and only the names of registered actors on this node.
-    registered: BTreeSet<String>,
+    registered: BTreeSet<Arc<str>>,
     /// All and only the names of spawned actors that this node runs or is starting.
     spawned: BTreeSet<String>,
     /// The names of both kinds that the node has not reported since its link was opened; `None` once its report is
     /// complete.
-    unreported: Option<BTreeSet<String>>,
+    unreported: Option<BTreeSet<Arc<str>>>,
 }
 
 impl Effects {
@@ -189,8 +185,8 @@ impl Directory {
             recovery: Some((expected.into_iter().collect(), Time(now.0 + RECOVERY_US))),
             nodes: BTreeMap::new(),
             links: BTreeMap::new(),
-            registered: BTreeMap::new(),
-            registrations: BTreeMap::new(),
+            registered: RegisteredNames::default(),
+            is_upgraded: false,
             spawned: BTreeMap::new(),
             spawned_bytes: 0,
             last_incarnation: 0,
@@ -222,7 +218,9 @@ impl Directory {
             effects.to_close.push(old_link);
         }
         entry.lost_at = None;
-        entry.unreported = Some(entry.registered.union(&entry.spawned).cloned().collect());
+        let mut unreported = entry.registered.clone();
+        unreported.extend(entry.spawned.iter().map(|name| Arc::from(name.as_str())));
+        entry.unreported = Some(unreported);
         self.links.insert(link, node);
     }
 
@@ -232,6 +230,12 @@ impl Directory {
         if let Some(node) = self.nodes.get_mut(&node) {
             node.reports_stops = protocol >= V15;
         }
+    }
+
+    /// Notes whether all nodes speak protocol 15.
+    #[doc(hidden)]
+    pub fn set_upgraded(&mut self, is_upgraded: bool) {
+        self.is_upgraded = is_upgraded;
     }
 
     fn on_unlinked(&mut self, now: Time, link: LinkId) {
@@ -252,7 +256,9 @@ impl Directory {
             self.links.remove(&link);
             effects.to_close.push(link);
         }
-        lost_node.registered.iter().for_each(|name| drop(self.registered.remove(name)));
+        for name in &lost_node.registered {
+            self.registered.remove(name);
+        }
         for name in lost_node.spawned {
             self.on_actor_ended(now, &name, &EndCause::NodeLost(lost_node.info.name.clone()), effects);
         }
@@ -269,7 +275,11 @@ impl Directory {
                 }
             }
             FromNode::Names { names, is_last } => {
+                let known_names = self.registered.len();
                 names.into_iter().for_each(|reported| self.on_reported_name(link, node, reported, effects));
+                if !is_last && self.registered.len() > known_names {
+                    self.prolong_recovery(now, node);
+                }
                 if is_last {
                     self.on_report_complete(now, link, node, effects);
                 }
@@ -293,14 +303,27 @@ impl Directory {
         }
     }
 
+    /// Waits for the rest of a report that has made progress. The limit on names bounds how often that happens.
+    fn prolong_recovery(&mut self, now: Time, node: NodeId) {
+        let is_reporting = self.nodes.get(&node).is_some_and(|node| node.unreported.is_some());
+        if is_reporting && let Some((expected, until)) = &mut self.recovery {
+            expected.insert(node);
+            *until = Time(now.0 + RECOVERY_US);
+        }
+    }
+
     /// Handles a node's report that its actor holds a name.
     fn on_reported_name(&mut self, link: LinkId, node: NodeId, reported: HeldName, effects: &mut Effects) {
         if let Some(unreported) = self.nodes.get_mut(&node).and_then(|node| node.unreported.as_mut()) {
-            unreported.remove(&reported.name);
+            unreported.remove(reported.name.as_str());
         }
         let is_holder = match reported.spawned {
             Some((id, incarnation)) => self.adopt(node, &reported, id, incarnation, effects),
-            None => self.register(node, &reported.name, reported.actor, &reported.type_name).is_ok(),
+            // An actor that holds its name keeps it, also if an earlier node has joined since.
+            None => {
+                let holder = Holder { node, actor: reported.actor, type_name: reported.type_name };
+                self.register(&reported.name, holder, NAMES_MAX).is_ok()
+            }
         };
         if !is_holder {
             effects.send(link, ToNode::Stop { name: reported.name, actor: reported.actor, is_over: false });
@@ -311,10 +334,10 @@ impl Directory {
     fn on_report_complete(&mut self, now: Time, link: LinkId, node: NodeId, effects: &mut Effects) {
         let unreported = self.nodes.get_mut(&node).and_then(|node| node.unreported.take()).unwrap_or_default();
         for name in unreported {
-            if self.registered.contains_key(&name) {
+            if self.registered.contains(&name) {
                 self.release(&name);
             } else if let Some(SpawnedActor { spec, phase: SpawnPhase::Starting { incarnation, .. }, .. }) =
-                self.spawned.get(&name)
+                self.spawned.get(&*name)
             {
                 // The node may not have received the order to start this actor.
                 effects.send(link, ToNode::Start { spec: spec.clone(), incarnation: *incarnation });
@@ -329,51 +352,43 @@ impl Directory {
     }
 
     /// Registers a name for a node's actor. The error is the answer to the node.
-    fn register(&mut self, node: NodeId, name: &str, actor: u64, type_name: &str) -> Result<(), Answer> {
+    fn register(&mut self, name: &str, holder: Holder, names_max: usize) -> Result<(), Answer> {
         if let Some(spawned) = self.spawned.get(name) {
             let holder = spawned.node().map(Answer::Taken);
             let problem = format!("an actor with the name {name} is spawned, but is not running at the moment");
             return Err(holder.unwrap_or(Answer::Problem(problem)));
         }
         // If the same node held the name, its earlier actor has exited: the node is authoritative.
-        if let Some(holder) = self.registered.get(name).filter(|holder| holder.node != node) {
-            return Err(Answer::Taken(holder.node));
+        let earlier_node = self.registered.get(name).map(|earlier| earlier.node);
+        if let Some(node) = earlier_node.filter(|node| *node != holder.node) {
+            return Err(Answer::Taken(node));
         }
         check_name(name).map_err(Answer::Problem)?;
-        if self.registered.len() + self.spawned.len() >= NAMES_MAX {
-            return Err(Answer::Problem(format!("the limit of {NAMES_MAX} names is reached")));
+        if earlier_node.is_none() && self.registered.len() + self.spawned.len() >= names_max {
+            let remedy = if names_max < NAMES_MAX { ": upgrade all nodes to raise it" } else { "" };
+            return Err(Answer::Problem(format!("the limit of {names_max} names is reached{remedy}")));
         }
-        let Some(known_node) = self.nodes.get_mut(&node) else {
+        let Some(known_node) = self.nodes.get_mut(&holder.node) else {
             return Err(Answer::Problem("its link is closed".to_owned()));
         };
-        known_node.registered.insert(name.to_owned());
-        self.registered.insert(name.to_owned(), Holder { node, actor, type_name: type_name.to_owned() });
         self.failed.retain(|(failed, _)| failed != name);
-        self.count_registration(name, (node, actor));
+        let name = Arc::<str>::from(name);
+        known_node.registered.insert(name.clone());
+        self.registered.insert(name, holder);
         Ok(())
     }
 
-    fn count_registration(&mut self, name: &str, actor: (NodeId, u64)) {
-        if self.registrations.len() > self.registered.len() + FREED_MAX {
-            self.registrations.retain(|name, _| self.registered.contains_key(name));
-        }
-        let last = self.registrations.entry(name.to_owned()).or_insert(Registration { actor, restarts: 0 });
-        if last.actor != actor {
-            *last = Registration { actor, restarts: last.restarts.saturating_add(1) };
-        }
-    }
-
     fn release(&mut self, name: &str) {
-        if let Some(holder) = self.registered.remove(name)
-            && let Some(node) = self.nodes.get_mut(&holder.node)
+        if let Some(node) = self.registered.remove(name)
+            && let Some(node) = self.nodes.get_mut(&node)
         {
             node.registered.remove(name);
         }
     }
 
     fn on_request(&mut self, reply_to: ReplyTo, node: NodeId, request: Ask, effects: &mut Effects) {
-        let is_known = matches!(&request, Ask::Find(name) if self.holder(name).is_some());
-        if self.recovery.is_some() && !is_known {
+        let is_known = || matches!(&request, Ask::Find(name) if self.holder(name).is_some());
+        if self.recovery.is_some() && !is_known() {
             if self.pending.len() < PENDING_MAX {
                 return self.pending.push((reply_to, request));
             }
@@ -387,7 +402,8 @@ impl Directory {
                 }
             }
             Ask::Claim { name, actor, type_name } => {
-                let claimed = self.register(node, &name, actor, &type_name);
+                let names_max = if self.is_upgraded { NAMES_MAX } else { NAMES_BEFORE_V15_MAX };
+                let claimed = self.register(&name, Holder { node, actor, type_name }, names_max);
                 effects.answer(reply_to, claimed.err().unwrap_or(Answer::Done));
             }
             Ask::Spawn(spec) => self.on_spawn(reply_to, spec, effects),
@@ -411,32 +427,6 @@ impl Directory {
             None if let Some((_, reason)) = failed() => Answer::GivenUp(reason.clone()),
             holder => Answer::Held(holder.cloned()),
         }
-    }
-
-    fn list(&self) -> Vec<ActorStatus> {
-        let name_of = |node: Option<NodeId>| Some(self.nodes.get(&node?)?.info.name.clone());
-        let registered = self.registered.iter().map(|(name, holder)| ActorStatus {
-            name: name.clone(),
-            type_name: holder.type_name.clone(),
-            node: Some(holder.node),
-            node_name: name_of(Some(holder.node)),
-            state: ActorState::Registered,
-            restarts: self.registrations.get(name).map_or(0, |last| last.restarts),
-            problem: None,
-        });
-        let spawned = self.spawned.iter().map(|(name, spawned)| ActorStatus {
-            name: name.clone(),
-            type_name: spawned.spec.type_name.clone(),
-            node: spawned.node(),
-            node_name: name_of(spawned.node()),
-            state: spawned.state(),
-            restarts: spawned.restarts,
-            problem: spawned.problem.clone(),
-        });
-        let mut listed: Vec<ActorStatus> = registered.chain(spawned).collect();
-        listed.sort_by(|a, b| a.name.cmp(&b.name));
-        listed.truncate(LISTED_MAX);
-        listed
     }
 
     fn on_tick(&mut self, now: Time, effects: &mut Effects) {
@@ -478,9 +468,10 @@ impl Directory {
 
     /// Panics if the machine's records contradict each other. Meant for tests and simulations.
     pub fn check(&self) {
-        assert!(self.registered.keys().all(|name| !self.spawned.contains_key(name)), "a name is held twice");
-        for (name, holder) in &self.registered {
-            assert!(self.nodes[&holder.node].registered.contains(name), "{name} is missing from the names of its node");
+        for (name, registration) in self.registered.iter() {
+            assert!(!self.spawned.contains_key(name), "{name} is held twice");
+            let node = &self.nodes[&registration.holder.node];
+            assert!(node.registered.contains(name), "{name} is missing from the names of its node");
         }
         for (name, spawned) in &self.spawned {
             let hosts: Vec<&NodeId> =

@@ -78,7 +78,7 @@ impl Directory {
 
     pub(super) fn on_stop(&mut self, reply_to: ReplyTo, name: &str, effects: &mut Effects) {
         if !self.spawned.contains_key(name) {
-            if self.registered.contains_key(name) {
+            if self.registered.contains(name) {
                 let problem = format!("{name} was registered by its node, not spawned: only that node can release it");
                 return effects.answer(reply_to, Answer::Problem(problem));
             }
@@ -255,7 +255,7 @@ impl Directory {
         }
         let spec = self.last_given_up(name).ok_or_else(no_actor)?;
         let id = spec.id;
-        if self.registered.contains_key(name) {
+        if self.registered.contains(name) {
             return Err(format!("a registered actor holds the name {name}: unregister it first"));
         }
         match self.spawned.get(name) {

@@ -625,3 +625,78 @@ fn new_holder_counts_as_a_restart_but_a_new_link_does_not() {
     env.claim(0, "a");
     assert_eq!(env.status("a").restarts, 1);
 }
+
+/// A directory with links of the nodes 0 and 1, without the checks of [`Env`], which take time for each name.
+fn linked_directory(expected: &[NodeId]) -> Directory {
+    let mut directory = Directory::new(Term(2), Time(0), expected.iter().copied());
+    for number in 0..2 {
+        let linked = Event::Linked { link: LinkId(number.into()), node: node(number) };
+        directory.handle(Time(0), linked, &mut Effects::default());
+    }
+    directory
+}
+
+fn report(numbers: std::ops::Range<usize>, is_last: bool) -> FromNode {
+    let held =
+        |number| HeldName { name: format!("room-{number:07}"), actor: 1, type_name: String::new(), spawned: None };
+    FromNode::Names { names: numbers.map(held).collect(), is_last }
+}
+
+fn claim_of(name: &str) -> FromNode {
+    FromNode::Ask { ask: 0, question: Ask::Claim { name: name.to_owned(), actor: 2, type_name: String::new() } }
+}
+
+/// Returns all messages that the directory sends in response.
+fn receive(directory: &mut Directory, now_us: u64, link: u64, message: FromNode) -> Vec<ToNode> {
+    let mut effects = Effects::default();
+    directory.handle(Time(now_us), Event::FromNode { link: LinkId(link), message }, &mut effects);
+    effects.to_nodes.into_iter().map(|(_, message)| message).collect()
+}
+
+#[test]
+fn recovery_lasts_while_a_report_makes_progress() {
+    let mut directory = linked_directory(&[node(1)]);
+    assert_eq!(receive(&mut directory, 0, 1, claim_of("room-0000009")), []);
+    for number in 0..9 {
+        let now_us = number as u64 * (RECOVERY_US - 1);
+        assert_eq!(receive(&mut directory, now_us, 0, report(number..number + 1, false)), []);
+    }
+    let now_us = 9 * (RECOVERY_US - 1);
+    assert_eq!(receive(&mut directory, now_us, 1, report(0..0, true)), [ToNode::Confirmed]);
+
+    let messages = receive(&mut directory, now_us, 0, report(9..10, true));
+    assert_eq!(messages, [ToNode::Confirmed, ToNode::Answer { ask: 0, answer: Answer::Taken(node(0)) }]);
+}
+
+#[test]
+fn a_report_without_new_names_does_not_prolong_the_recovery() {
+    let mut directory = linked_directory(&[node(0)]);
+    receive(&mut directory, 0, 0, report(0..1, false));
+    receive(&mut directory, 0, 1, claim_of("free"));
+
+    let messages = receive(&mut directory, RECOVERY_US, 0, report(0..1, false));
+    assert_eq!(messages, [ToNode::Answer { ask: 0, answer: Answer::Done }]);
+}
+
+#[test]
+fn an_earlier_node_limits_claims_but_stops_no_actor() {
+    let mut directory = linked_directory(&[]);
+    assert_eq!(receive(&mut directory, 0, 0, report(0..NAMES_BEFORE_V15_MAX + 1, true)), [ToNode::Confirmed]);
+
+    let refused = receive(&mut directory, 0, 1, claim_of("one more"));
+    assert!(matches!(&refused[..], [ToNode::Answer { answer: Answer::Problem(why), .. }] if why.contains("upgrade")));
+    directory.set_upgraded(true);
+    assert_eq!(receive(&mut directory, 0, 1, claim_of("one more")), [ToNode::Answer { ask: 0, answer: Answer::Done }]);
+}
+
+#[test]
+fn a_list_that_is_cut_has_the_spawned_actors_and_every_host() {
+    let mut directory = linked_directory(&[]);
+    directory.handle(Time(0), Event::Restored(Arc::new(spec("spawned", RESTART_TWICE))), &mut Effects::default());
+    receive(&mut directory, 0, 0, report(0..LISTED_MAX, true));
+    receive(&mut directory, 0, 1, claim_of("tail"));
+
+    let names: Vec<String> = directory.list().into_iter().map(|actor| actor.name).collect();
+    assert_eq!((names.len(), names[0].as_str()), (LISTED_MAX, "room-0000000"));
+    assert_eq!(names[LISTED_MAX - 2..], ["spawned", "tail"]);
+}

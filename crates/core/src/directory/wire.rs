@@ -219,7 +219,7 @@ pub enum Answer {
     GivenUp(String),
     /// The request cannot be executed, for this reason.
     Problem(String),
-    /// The actors with a name, ordered by name, at most [`LISTED_MAX`].
+    /// The actors with a name, ordered by name, at most [`LISTED_MAX`]. Spawned actors are the last to be left out.
     Listed(Vec<ActorStatus>),
 }
 

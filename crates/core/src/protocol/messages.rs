@@ -10,7 +10,7 @@ use crate::share::{JobShare, Weight};
 use crate::wire::{FromClient, FromWorker, KindInfo, PinKind, ToClient, ToWorker};
 
 use super::fingerprints::{OutputFingerprint, StaleAttempts, VersionReport, VersionUpdate};
-use super::{ExchangeEvent, ExchangeStats, SetMember, TaskExplanation};
+use super::{ExchangeEvent, ExchangeStats, SetMember, TaskExplanation, W3cContext};
 
 /// A message from a client to the scheduler.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +56,9 @@ pub enum ClientMessage {
     /// The client may submit these functions, although the scheduler has not listed them: its own node or an earlier
     /// worker has them. Their tasks wait for such a worker. It has no reply. Since protocol 15.
     DeclareFunctions { kinds: Vec<KindInfo> },
+    /// This task and the job's later ones belong to this trace, or to none. It has no reply. The scheduler's actor keeps
+    /// it from the state machine and from recordings. Since protocol 15.
+    Trace { first: TaskId, context: Option<Box<W3cContext>> },
 }
 
 /// A message from the scheduler to a client.
@@ -126,6 +129,8 @@ pub enum WorkerOrder {
     LetWriteFinish { task: TaskId, attempt: Attempt },
     /// Something for the worker's log. Since protocol 15.
     Warning { text: String },
+    /// The assignment of this task, which follows, belongs to this trace. Since protocol 15.
+    Trace { task: TaskId, context: Box<W3cContext> },
 }
 
 /// The calls that a cancelled task may finish.
@@ -142,7 +147,11 @@ impl ClientMessage {
     #[must_use]
     pub fn for_protocol(self, protocol: u32) -> Option<ClientMessage> {
         match self {
-            ClientMessage::LetWritesFinish { .. } | ClientMessage::DeclareFunctions { .. } if protocol < super::V15 => {
+            ClientMessage::LetWritesFinish { .. }
+            | ClientMessage::DeclareFunctions { .. }
+            | ClientMessage::Trace { .. }
+                if protocol < super::V15 =>
+            {
                 None
             }
             message if protocol >= super::V14 => Some(message),

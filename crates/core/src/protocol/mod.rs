@@ -35,6 +35,7 @@ mod machines;
 mod messages;
 #[cfg(test)]
 mod tests;
+mod trace;
 mod v10;
 
 pub use self::entities::{EntityHost, EntityLoad, EntityOverview, EntityTypeOverview};
@@ -49,6 +50,7 @@ pub use self::input_sets::{INPUT_SET, INPUT_SET_NAME, SetMember};
 pub use self::ledger::{GivenUpActor, LedgerEntry, LedgerState, SnapshotFloor, TableBatch};
 pub use self::machines::{Input, InputItem, Outputs, WorkerEffect, WorkerEffects, WorkerEvent};
 pub use self::messages::{AllowedCall, ClientMessage, ClientReply, WorkerMessage, WorkerOrder};
+pub use self::trace::W3cContext;
 
 /// The first protocol whose links carry envelopes.
 pub const V11: u32 = 11;

@@ -233,6 +233,7 @@ impl Envelope for WorkerOrder {
             | WorkerOrder::LetCallFinish { .. }
             | WorkerOrder::LetWriteFinish { .. }
             | WorkerOrder::Warning { .. }
+            | WorkerOrder::Trace { .. }
             | WorkerOrder::StopCalls { .. } => None,
             // The scheduler expands the shuffle reads of such a worker.
             WorkerOrder::DescribeSet { .. } | WorkerOrder::UpdateSet { .. } | WorkerOrder::ForgetSet { .. } => None,

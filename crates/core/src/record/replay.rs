@@ -542,6 +542,7 @@ fn describe_from_client(message: &ClientMessage) -> String {
         ClientMessage::StopCalls { job } => format!("stopped the unneeded calls of job {}", job.0),
         ClientMessage::FinishingWorkers { .. } => "asked which workers are finishing calls".to_owned(),
         ClientMessage::DeclareFunctions { kinds } => format!("declared {}", pluralize(kinds.len(), "function")),
+        ClientMessage::Trace { .. } => "named the trace of its next tasks".to_owned(),
         ClientMessage::OfferResend { .. } => "offers to send its values again".to_owned(),
         ClientMessage::FireAndForget { tasks } => {
             format!("marked {} as fire-and-forget", pluralize(tasks.len(), "task"))

@@ -115,6 +115,7 @@ impl Scheduler {
             ClientMessage::DeclareFunctions { kinds } => {
                 kinds.iter().for_each(|info| self.cluster.kinds.learn(info.kind, Some(&info.name)));
             }
+            ClientMessage::Trace { .. } => {}
             ClientMessage::OfferResend { .. } => drop(self.resending.clients.insert(client)),
             ClientMessage::FireAndForget { tasks } => {
                 let tasks = self.defer_fire_and_forget(client, tasks);

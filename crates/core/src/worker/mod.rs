@@ -526,7 +526,7 @@ impl Worker {
                 self.on_let_call_finish(task, attempt, AllowedCall::Write);
             }
             // The actor logs it.
-            WorkerEvent::FromScheduler(WorkerOrder::Warning { .. }) => {}
+            WorkerEvent::FromScheduler(WorkerOrder::Warning { .. } | WorkerOrder::Trace { .. }) => {}
             WorkerEvent::FromScheduler(WorkerOrder::StopCalls { job }) => self.on_stop_calls(job, effects),
             WorkerEvent::Pin(change) => {
                 self.on_pin_change(change, effects);

@@ -13,12 +13,13 @@ use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use starling_codec::UnknownFields;
+use starling_context::Subject;
 use tokio::time::timeout;
-use tracing::Instrument;
+use tracing::{Instrument, Span};
 
 use super::committer::{PendingRecord, Waiter};
 use super::inbox::Inbox;
-use super::run::{Cause, Change, Ending, Run, shorten};
+use super::run::{Call, Cause, Change, Ending, Run, shorten};
 use super::{IncomingCall, Mailbox, Ownership, Work, handover};
 use crate::clock::{TOLERANCE_MS, millis};
 use crate::context::Invocation;
@@ -331,9 +332,22 @@ impl Runner {
                 (invocation.encoded, (!invocation.is_deleted).then_some(instance));
             Ok((outcome, change))
         };
-        let span = tracing::debug_span!("entity", name = self.definition.name, key = &*self.key);
-        let handled = AssertUnwindSafe(handle).catch_unwind().instrument(span).await;
+        let handled = AssertUnwindSafe(handle).catch_unwind().instrument(self.span_of(run)).await;
         handled.unwrap_or_else(|panic| Err(EntityError::Panicked(describe_panic(&*panic))))
+    }
+
+    /// The span of a handler. Posts and reminders are stored, and so belong to no caller's trace.
+    fn span_of(&self, run: &Run) -> Span {
+        let (name, key) = (self.definition.name, &*self.key);
+        match &run.cause {
+            Cause::Call(Call { trace: Some(trace), name: message, .. }) => trace.handler_span(Subject {
+                entity: Some(name),
+                key: Some(key),
+                message_type: Some(message),
+                ..Subject::default()
+            }),
+            _ => tracing::debug_span!("entity", name, key),
+        }
     }
 
     /// Creates the instance from the record. A migrated state is committed with the next answer.

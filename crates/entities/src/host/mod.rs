@@ -30,6 +30,7 @@ use bytes::Bytes;
 use futures::future::{AbortHandle, Abortable, FutureExt, join_all};
 use lru::LruCache;
 use parking_lot::Mutex;
+use starling_context::Trace;
 use starling_core::protocol::EntityLoad;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -242,6 +243,7 @@ pub(crate) fn deliver(
     node: &Arc<EntityNode>,
     type_index: usize,
     request: Request<'_>,
+    trace: Option<Trace>,
     reply_to: ReplyTo,
     now: Instant,
 ) -> Result<(), EntityError> {
@@ -259,7 +261,7 @@ pub(crate) fn deliver(
     let permit = Arc::clone(&node.host.capacity).try_acquire_many_owned(bytes).map_err(|_| EntityError::Full)?;
     let deadline = now + Duration::from_millis(timeout_ms.into()).min(DEADLINE_MAX);
     let payload = Bytes::copy_from_slice(payload);
-    let call = Call { id, first_unanswered, deadline, name, payload, reply_to };
+    let call = Call { id, first_unanswered, deadline, name, payload, trace, reply_to };
     shard.mailbox(node, key, now).push(IncomingCall { call, is_resent, handler, _permit: permit }, now)
 }
 

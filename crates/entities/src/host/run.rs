@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use starling_codec::UnknownFields;
+use starling_context::Trace;
 use tokio::time::{Instant, sleep};
 
 use super::committer::{Answer, PendingRecord, Waiter};
@@ -84,6 +85,7 @@ pub(super) struct Call {
     pub(super) deadline: Instant,
     pub(super) name: &'static str,
     pub(super) payload: Bytes,
+    pub(super) trace: Option<Trace>,
     pub(super) reply_to: ReplyTo,
 }
 

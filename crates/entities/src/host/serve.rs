@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use starling_context::Trace;
 use tokio::time::{Instant, timeout};
 
 use super::ReplyTo;
@@ -28,12 +29,15 @@ pub(crate) async fn run(node: Arc<EntityNode>, connection: Connection) {
 /// Returns when the connection is closed or malformed.
 async fn receive(node: &Arc<EntityNode>, outbox: &Arc<Outbox>, mut stream: BoxStream<'static, Bytes>) -> Option<()> {
     let mut routes_version = node.host.routes_version.subscribe();
+    let mut next_trace = None;
     loop {
         let frame = stream.next().await?;
         let (mut rest, now) = (&frame[..], Instant::now());
         while !rest.is_empty() {
             match wire::take_item(&mut rest)? {
+                ToHost::Trace(context) => next_trace = Some(Trace::received(context)),
                 ToHost::Request(request) => {
+                    let trace = next_trace.take();
                     if request.key.len() > KEY_BYTES_MAX || request.payload.len() > MESSAGE_BYTES_MAX {
                         return None;
                     }
@@ -45,7 +49,7 @@ async fn receive(node: &Arc<EntityNode>, outbox: &Arc<Outbox>, mut stream: BoxSt
                     let Some(type_index) = node.find_type(request.type_name) else { continue };
                     let Request { type_name, key, epoch, id, .. } = request;
                     let reply_to = || ReplyTo::Remote(Arc::clone(outbox));
-                    if let Err(error) = super::deliver(node, type_index, request, reply_to(), now) {
+                    if let Err(error) = super::deliver(node, type_index, request, trace, reply_to(), now) {
                         reply_to().reject(node, RequestId { type_name, key, sequence: id.sequence, epoch }, error);
                     }
                 }

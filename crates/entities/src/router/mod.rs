@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use starling_context::{Subject, Trace};
 use starling_core::ids::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -83,6 +84,7 @@ pub(crate) struct NewCall {
 struct Call {
     sequence: u64,
     content: NewCall,
+    trace: Option<Trace>,
     deadline: Instant,
     /// The number of times that it was sent.
     attempts: u32,
@@ -215,6 +217,12 @@ pub(crate) async fn submit(
     {
         return Err(EntityError::DiskFull(reason));
     }
+    let trace = Trace::send(Subject {
+        entity: Some(node.types[content.type_index].name),
+        key: Some(&content.key),
+        message_type: Some(content.message),
+        ..Subject::default()
+    });
     let (shard, deadline) = (router.shard(content.type_index, shard_of(&content.key)), now + content.timeout);
     if router.hold.applies() {
         Box::pin(router.hold.wait(deadline)).await;
@@ -235,6 +243,7 @@ pub(crate) async fn submit(
     let mut call = Call {
         sequence,
         content,
+        trace,
         deadline,
         attempts: 0,
         epoch: Epoch::default(),
@@ -298,8 +307,11 @@ fn transmit(
         payload,
     };
     match link {
-        Some(link) => link.push(&ToHost::Request(request)),
-        None => host::deliver(node, *type_index, request, ReplyTo::Local, now)?,
+        Some(link) => {
+            let trace = call.trace.as_ref().map(|trace| ToHost::Trace(trace.context().clone()));
+            link.push_after(trace.as_ref(), &ToHost::Request(request));
+        }
+        None => host::deliver(node, *type_index, request, call.trace.clone(), ReplyTo::Local, now)?,
     }
     Ok(())
 }

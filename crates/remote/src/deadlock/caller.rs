@@ -22,7 +22,8 @@ use tokio::task::{Id as TaskId, try_id};
 
 pub(crate) use super::graph::Origin;
 use super::{Blocked, Wait};
-use crate::hosted::{ActorTable, HostedActor, HostedStatus};
+use crate::hosted::{HostedActor, HostedStatus};
+use crate::table::ActorTable;
 use crate::wire::ActorId;
 
 /// The time for which an actor must take no message to count as blocked by a future in its context.
@@ -144,7 +145,7 @@ pub(crate) fn calling_actor(table: &ActorTable, node: NodeId) -> Option<CallingA
             Some(CallingActor { hosted: table.get(actor).filter(|_| host == node)?, is_in_handler: true })
         }
         Caller::Task(task) => {
-            let hosted = table.all().into_iter().find(|hosted| hosted.status.task.get() == Some(&Some(task)))?;
+            let hosted = table.of_task(task).into_iter().next()?;
             let is_in_handler = !hosted.status.actor_task.handlers.lock().is_empty();
             Some(CallingActor { hosted, is_in_handler })
         }
@@ -215,16 +216,14 @@ pub(super) fn attribute(table: &ActorTable, waits: Vec<(Caller, Wait)>) -> Vec<(
             Caller::Task(task) => by_task.entry(task).or_default().push(wait),
         }
     }
-    if by_task.is_empty() {
-        return report;
-    }
-    for actor in table.all() {
-        let Some(waits) = actor.status.task.get().and_then(|task| by_task.get(&(*task)?)) else { continue };
-        let task = &actor.status.actor_task;
-        let handlers =
-            task.earliest_handlers().into_iter().map(|origin| Blocked::Handler((actor.status.node, actor.id), origin));
-        for blocked in handlers.chain(task.is_stalled(&actor).then_some(Blocked::Mailbox(actor.id))) {
-            report.extend(waits.iter().map(|wait| (blocked, *wait)));
+    for (task, waits) in by_task {
+        for actor in table.of_task(task) {
+            let task = &actor.status.actor_task;
+            let location = (actor.status.node, actor.id);
+            let handlers = task.earliest_handlers().into_iter().map(|origin| Blocked::Handler(location, origin));
+            for blocked in handlers.chain(task.is_stalled(&actor).then_some(Blocked::Mailbox(actor.id))) {
+                report.extend(waits.iter().map(|wait| (blocked, *wait)));
+            }
         }
     }
     report

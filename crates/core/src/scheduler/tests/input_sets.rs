@@ -70,6 +70,7 @@ fn a_worker_learns_the_members_once_and_then_only_changes() {
             | WorkerOrder::LetCallFinish { .. }
             | WorkerOrder::LetWriteFinish { .. }
             | WorkerOrder::Warning { .. }
+            | WorkerOrder::Trace { .. }
             | WorkerOrder::StopCalls { .. } => None,
         };
         outputs.to_workers.into_iter().filter_map(describe).collect::<Vec<_>>()

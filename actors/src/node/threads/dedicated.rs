@@ -3,60 +3,40 @@
 //! An arbiter cannot tell whether it has tasks. So the actor runs in a nested `LocalSet`, which also gets the actors and
 //! futures that it starts, and completes with the last of them.
 
-use std::thread::ThreadId;
 use std::time::Duration;
 
-use actix::dev::channel;
-use actix::{Actor, Addr, Arbiter, ArbiterHandle, Context};
+use actix::{Arbiter, ArbiterHandle};
 use futures::future::LocalBoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::LocalSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::sleep;
 
-/// actix's default.
-const MAILBOX_CAPACITY: usize = 16;
+use super::{CreateActor, StopRequest};
+
 /// The bounds of the interval between two checks whether an arbiter is still in use, after its actor has ended.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(20);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
-/// The actors that a node has started for its program.
-#[derive(Default)]
-pub(super) struct ActorThreads {
-    /// Each actor has a receiver until it has stopped.
-    stop: watch::Sender<Option<StopRequest>>,
-}
-
-#[derive(Clone, Copy)]
-struct StopRequest {
-    /// The thread of the actor that waits for the others.
-    caller: Option<ThreadId>,
-}
-
-impl ActorThreads {
-    /// Starts an actor on a new arbiter, to which the caller keeps no handle.
-    pub(super) fn start<A: Actor<Context = Context<A>>>(
-        &self,
-        arbiter: ArbiterHandle,
-        create_actor: impl FnOnce(&mut Context<A>) -> A + Send + 'static,
-    ) -> Addr<A> {
-        let ((sender, mailbox), stop) = (channel::channel(MAILBOX_CAPACITY), self.stop.subscribe());
-        let start_actor = move || {
-            let mut context = Context::with_receiver(mailbox);
-            let actor = create_actor(&mut context);
-            actix::spawn(run_until_stopped(Box::pin(context.into_future(actor)), stop));
-        };
-        start_on(arbiter, Box::new(start_actor));
-        Addr::new(sender)
-    }
-
-    /// Stops the actors, except the one on the thread `caller`, and waits for their `stopped`.
-    pub(super) async fn stop_actors(&self, caller: Option<ThreadId>, deadline: Instant) {
-        self.stop.send_replace(Some(StopRequest { caller }));
-        if timeout_at(deadline, self.stop.closed()).await.is_err() {
-            tracing::warn!(actors = self.stop.receiver_count(), "actors have not stopped in time");
-        }
-    }
+/// Starts an actor on a new arbiter, to which the caller keeps no handle. If that `has_own_runtime`, the thread also
+/// stays for the tasks of `tokio::spawn`.
+pub(super) fn start(
+    arbiter: ArbiterHandle,
+    has_own_runtime: bool,
+    create: CreateActor,
+    stop: watch::Receiver<Option<StopRequest>>,
+) {
+    let start_actor = Box::new(move || drop(actix::spawn(run_until_stopped(create(), stop))));
+    let (release, handle_released) = oneshot::channel::<()>();
+    arbiter.spawn_fn(move || {
+        actix::spawn(async move {
+            // The sender sends nothing.
+            let _ = handle_released.await;
+            run_until_unused(start_actor, has_own_runtime).await;
+        });
+    });
+    drop(arbiter);
+    drop(release);
 }
 
 /// The request is awaited outside of the actor's context, where it would keep an actor without addresses alive.
@@ -66,7 +46,7 @@ async fn run_until_stopped(mut actor: LocalBoxFuture<'static, ()>, mut stop: wat
         () = &mut actor => return,
         request = stop.wait_for(Option::is_some) => request.ok().and_then(|request| *request),
     };
-    if request.is_some_and(|request| request.caller != Some(std::thread::current().id())) {
+    if request.is_some_and(|request| request.caller_thread != Some(std::thread::current().id())) {
         // This calls `stopping` and `stopped`.
         drop(actor);
     } else {
@@ -75,20 +55,7 @@ async fn run_until_stopped(mut actor: LocalBoxFuture<'static, ()>, mut stop: wat
     }
 }
 
-fn start_on(arbiter: ArbiterHandle, start_actor: Box<dyn FnOnce() + Send>) {
-    let (release, handle_released) = oneshot::channel::<()>();
-    arbiter.spawn_fn(move || {
-        actix::spawn(async move {
-            // The sender sends nothing.
-            let _ = handle_released.await;
-            run_until_unused(start_actor).await;
-        });
-    });
-    drop(arbiter);
-    drop(release);
-}
-
-async fn run_until_unused(start_actor: Box<dyn FnOnce() + Send>) {
+async fn run_until_unused(start_actor: Box<dyn FnOnce() + Send>, has_own_runtime: bool) {
     let arbiter = Arbiter::current();
     let unused = describe_unused(&arbiter).await;
     let tasks = LocalSet::new();
@@ -98,7 +65,8 @@ async fn run_until_unused(start_actor: Box<dyn FnOnce() + Send>) {
     let mut interval = CHECK_INTERVAL_MIN;
     loop {
         sleep(interval).await;
-        if Handle::current().metrics().num_alive_tasks() == 0 && format!("{arbiter:?}") == unused {
+        let has_tasks = has_own_runtime && Handle::current().metrics().num_alive_tasks() > 0;
+        if !has_tasks && format!("{arbiter:?}") == unused {
             arbiter.stop();
             return;
         }

@@ -1,0 +1,175 @@
+//! The threads of a program's own actors.
+//!
+//! | started by | thread | tokio runtime |
+//! |---|---|---|
+//! | `start_actor`, or a spawned type that chooses nothing | `dedicated` | one of its own, which ends with the thread |
+//! | [`Threads::Own`] | `dedicated` | `lasting_runtime` |
+//! | [`Threads::Shared`] | one of the node's `pool` | `lasting_runtime` |
+
+mod dedicated;
+mod lasting_runtime;
+mod pool;
+
+use std::io;
+use std::sync::Arc;
+use std::thread::ThreadId;
+
+use actix::dev::channel::AddressReceiver;
+use actix::{Actor, Arbiter, ArbiterHandle, Context, System};
+use futures::future::LocalBoxFuture;
+use starling_remote::contain_panic;
+use tokio::sync::{oneshot, watch};
+use tokio::task::LocalSet;
+use tokio::time::{Instant, timeout_at};
+
+use self::lasting_runtime::lasting_runtime;
+use self::pool::Pool;
+use super::limits;
+
+/// Where an actor runs.
+///
+/// With either choice, its sockets, timers and `tokio::spawn` belong to a runtime that lasts as long as the process. So a
+/// connection that it opens for a shared pool keeps working while the actor is busy, and after it has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Threads {
+    /// On one of the node's shared threads, of which there is one for each core. Such an actor costs a few kilobytes. Its
+    /// handlers must not block, since its neighbours would wait.
+    Shared,
+    /// On a thread of its own, where it may block.
+    Own,
+}
+
+/// Creates an actor on its thread, and returns the future of its context.
+type CreateActor = Box<dyn FnOnce() -> LocalBoxFuture<'static, ()> + Send>;
+
+/// Starts and stops the actors of a node's program.
+pub(crate) struct ActorThreads {
+    system: System,
+    pool: Pool,
+    /// Each dedicated actor has a receiver until it has stopped, and each thread of the pool until all of its actors have.
+    stop: watch::Sender<Option<StopRequest>>,
+}
+
+/// Stops all actors, except the one that waits for that.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct StopRequest {
+    caller_thread: Option<ThreadId>,
+    caller_task: Option<tokio::task::Id>,
+}
+
+impl StopRequest {
+    /// A request that spares the actor in which this is called, if there is one.
+    pub(crate) fn sparing_caller() -> StopRequest {
+        StopRequest { caller_thread: Some(std::thread::current().id()), caller_task: tokio::task::try_id() }
+    }
+}
+
+/// Dropping this ends all futures of a spawned actor, with its running handlers.
+pub(crate) enum SpawnedGuard {
+    Dedicated(ArbiterHandle),
+    Shared { _running: oneshot::Sender<()> },
+}
+
+impl Drop for SpawnedGuard {
+    fn drop(&mut self) {
+        if let SpawnedGuard::Dedicated(arbiter) = self {
+            arbiter.stop();
+        }
+    }
+}
+
+impl ActorThreads {
+    pub(crate) fn new(system: System) -> Arc<ActorThreads> {
+        Arc::new(ActorThreads { system, pool: Pool::default(), stop: watch::Sender::new(None) })
+    }
+
+    /// Starts an actor on this mailbox. With `None` it gets a runtime of its own.
+    pub(crate) fn start<A: Actor<Context = Context<A>>>(
+        &self,
+        threads: Option<Threads>,
+        mailbox: AddressReceiver<A>,
+        create_actor: impl FnOnce(&mut Context<A>) -> A + Send + 'static,
+    ) -> io::Result<()> {
+        let create = move || -> LocalBoxFuture<'static, ()> {
+            let mut context = Context::with_receiver(mailbox);
+            let actor = create_actor(&mut context);
+            let running = context.into_future(actor);
+            if threads.is_some() { Box::pin(contain_panic(running)) } else { Box::pin(running) }
+        };
+        self.start_boxed(threads, Box::new(create))
+    }
+
+    fn start_boxed(&self, threads: Option<Threads>, create: CreateActor) -> io::Result<()> {
+        if threads.is_some() && self.stop.borrow().is_some() {
+            return Err(node_has_stopped());
+        }
+        if threads == Some(Threads::Shared) {
+            return self.pool.start_actor(self, create);
+        }
+        let (ready, created) = std::sync::mpsc::sync_channel(1);
+        self.on_system_thread(move || drop(ready.send(new_arbiter(threads))));
+        let arbiter = created.recv().unwrap_or_else(|_| Err(node_has_stopped()))?;
+        dedicated::start(arbiter, threads.is_none(), create, self.stop.subscribe());
+        Ok(())
+    }
+
+    /// Runs the future of a spawned actor, which [`stop_actors`](ActorThreads::stop_actors) leaves alone. The error names
+    /// the system's limit that was reached, if one was.
+    pub(crate) async fn start_spawned(
+        &self,
+        threads: Option<Threads>,
+        create: CreateActor,
+    ) -> Result<SpawnedGuard, String> {
+        if threads == Some(Threads::Shared) {
+            let (running, dropped) = oneshot::channel();
+            let run = move || drop(actix::spawn(run_nested(create, dropped)));
+            self.pool.run(self, Box::new(run)).map_err(|error| limits::explain(&error))?;
+            return Ok(SpawnedGuard::Shared { _running: running });
+        }
+        let (ready, created) = oneshot::channel();
+        self.on_system_thread(move || {
+            let checked = if threads.is_none() { limits::check_spare_descriptors() } else { Ok(()) };
+            let arbiter = checked.and_then(|()| new_arbiter(threads).map_err(|error| limits::explain(&error)));
+            drop(ready.send(arbiter));
+        });
+        let arbiter = created.await.unwrap_or_else(|_| Err("the node is shutting down".to_owned()))?;
+        arbiter.spawn_fn(move || drop(actix::spawn(create())));
+        Ok(SpawnedGuard::Dedicated(arbiter))
+    }
+
+    /// An arbiter joins the system of the thread that creates it.
+    fn on_system_thread(&self, function: impl FnOnce() + Send + 'static) {
+        self.system.arbiter().spawn_fn(function);
+    }
+
+    /// Stops the actors, and waits for their `stopped`.
+    pub(crate) async fn stop_actors(&self, request: StopRequest, deadline: Instant) {
+        self.stop.send_replace(Some(request));
+        if timeout_at(deadline, self.stop.closed()).await.is_err() {
+            tracing::warn!(threads = self.stop.receiver_count(), "actors have not stopped in time");
+        }
+    }
+
+    /// Ends the shared threads. The others end with the node's actix system.
+    pub(crate) fn close(&self) {
+        self.pool.close();
+    }
+}
+
+fn new_arbiter(threads: Option<Threads>) -> io::Result<ArbiterHandle> {
+    let arbiter = if threads.is_some() { Arbiter::try_with_tokio_rt(lasting_runtime) } else { Arbiter::try_new() };
+    Ok(arbiter?.handle())
+}
+
+/// Runs an actor in a set of its own, which also gets the futures that it starts, and drops them all at the end.
+async fn run_nested(create: CreateActor, end: oneshot::Receiver<()>) {
+    let tasks = LocalSet::new();
+    tasks.spawn_local(async move { create().await });
+    // The sender sends nothing.
+    let _ = tasks.run_until(end).await;
+}
+
+fn node_has_stopped() -> io::Error {
+    io::Error::other("the node has stopped, or is shutting down")
+}
