@@ -187,6 +187,15 @@ OPTIONAL = [
         paths=("integration-tests/outside", "crates/macros"),
     ),
     Step(
+        "chat",
+        "the example of a chat service, on a real Redis",
+        "examples/chat/check",
+        needs=FULL,
+        load=COMPILING,
+        locks=CARGO,
+        paths=("examples/chat", "actors/src/node/threads", "actors/src/testing", "crates/context"),
+    ),
+    Step(
         "bench",
         "the tests of the benchmarks",
         ".ci/rust-tests bench",

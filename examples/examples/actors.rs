@@ -27,7 +27,7 @@ impl Actor for Record {
     type Context = Context<Record>;
 }
 
-#[starling::actor(snapshot)]
+#[starling::actor(snapshot, threads = Shared)]
 impl RemoteActor for Record {
     /// The first number.
     type Args = u64;

@@ -1,5 +1,5 @@
-//! A web service on axum that is also a node. It registers an actor, which every node can reach, and submits tasks from
-//! a request handler. All of it runs on the service's own tokio runtime.
+//! A web service on axum that is also a node. A request handler submits a task, and asks an actor that every node can
+//! reach. The node runs on the service's own tokio runtime.
 //!
 //! ```sh
 //! # Starts a cluster. Try `curl localhost:8080/words?text=to+be+or+not+to+be`.
@@ -14,7 +14,6 @@
 #![allow(clippy::print_stdout, reason = "what the example shows is its output")]
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use actix::{Actor, Context, Handler, Message};
 use axum::extract::{Query, State};
@@ -24,7 +23,7 @@ use axum::{Json, Router};
 use clap::Parser;
 use serde::{Deserialize, Serialize};
 use starling::mesh::parse_addr;
-use starling::{Cluster, ClusterSecret, Node, NodeConfig, NodeRole, RemoteAddr, RemoteMessage};
+use starling::{ClusterSecret, Node, NodeConfig, NodeHandle, NodeRole, RemoteMessage, Threads};
 
 /// Counts the words of a string. Any free worker runs this task.
 #[starling::task]
@@ -67,11 +66,6 @@ struct Options {
     join: Option<String>,
 }
 
-struct Service {
-    cluster: Cluster,
-    total: RemoteAddr<Total>,
-}
-
 #[derive(Deserialize)]
 struct Words {
     text: String,
@@ -85,11 +79,14 @@ struct WordCounts {
 
 /// Answers `/words?text=...`.
 async fn count(
-    State(service): State<Arc<Service>>,
+    State(node): State<NodeHandle>,
     Query(Words { text }): Query<Words>,
 ) -> Result<Json<WordCounts>, (StatusCode, String)> {
-    let words = service.cluster.submit(count_words::task(text)).result().await.map_err(unavailable)?;
-    let total = service.total.send(Add(words)).await.map_err(unavailable)?;
+    let cluster = node.cluster().await.map_err(unavailable)?;
+    let words = cluster.submit(count_words::task(text)).result().await.map_err(unavailable)?;
+    // The service that needs the actor first starts it.
+    let total = node.lookup_or_start("total", Threads::Shared, |_| Total::default()).await.map_err(unavailable)?;
+    let total = total.send(Add(words)).await.map_err(unavailable)?;
     Ok(Json(WordCounts { words, total }))
 }
 
@@ -113,22 +110,11 @@ async fn start_node(join: Option<&str>) -> anyhow::Result<Node> {
     Ok(Node::start(config).await?)
 }
 
-/// Looks up the actor that keeps the total, or registers it if no other service has.
-async fn total_of(node: &Node) -> anyhow::Result<RemoteAddr<Total>> {
-    if let Ok(total) = node.lookup::<Total>("total").await {
-        return Ok(total);
-    }
-    // The actor runs on a thread of the node, since the service has no actix system.
-    let total = node.start_actor(|_| Total::default())?;
-    Ok(node.register("total", total).await?)
-}
-
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let options = Options::parse();
     let node = start_node(options.join.as_deref()).await?;
-    let service = Service { cluster: node.cluster().await?, total: total_of(&node).await? };
-    let router = Router::new().route("/words", get(count)).with_state(Arc::new(service));
+    let router = Router::new().route("/words", get(count)).with_state(node.handle());
     let listener = tokio::net::TcpListener::bind(options.listen).await?;
     println!("other services join with --join {}", node.listen_addrs()[0]);
     println!("listening on http://{}", listener.local_addr()?);

@@ -46,7 +46,7 @@ impl Actor for Seats {
     type Context = Context<Seats>;
 }
 
-#[starling::actor(snapshot)]
+#[starling::actor(snapshot, threads = Shared)]
 impl RemoteActor for Seats {
     type Args = ();
 

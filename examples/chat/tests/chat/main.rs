@@ -1,0 +1,5 @@
+//! Three replicas in one process, with a real Redis and real WebSockets.
+
+mod failures;
+mod service;
+mod traces;
