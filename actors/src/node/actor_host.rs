@@ -79,7 +79,7 @@ impl ActorHost {
             }
         })?;
         let system = started.recv().map_err(|_| std::io::Error::other("the actix system's thread ended at once"))?;
-        let threads = ActorThreads::new(system.clone());
+        let threads = ActorThreads::new(system.clone(), thread.thread().id());
         Ok(ActorHost { system, threads, thread: Some(thread), fault: watch::Sender::new(None) })
     }
 

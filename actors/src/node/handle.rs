@@ -101,6 +101,7 @@ impl NodeHandle {
     ///
     /// Nobody restarts the actor after its end or the loss of its node. So a `send` to this address does not wait while
     /// the name is free: it fails with [`RemoteError::NotHeld`], and the next call of this function starts a new actor.
+    /// The actor is stopped if it loses its name, as after a partition, or if that is unregistered.
     ///
     /// # Errors
     /// [`StartError`] has the reasons. A node that is shutting down still finds actors, but starts none.

@@ -97,8 +97,9 @@ struct DirectoryLinkShared {
 struct Reports {
     /// The reports on spawned actors that wait for a link.
     waiting: Vec<FromNode>,
-    /// The outbox of the current link. Released names go there already while the held ones are being reported.
-    releases: Option<Outbox<FromNode>>,
+    /// `Some` while the held names are being reported. It has the ends of actors that the report may still name, which
+    /// follow it. The number of actors bounds it.
+    ends_during_report: Option<Vec<FromNode>>,
 }
 
 impl DirectoryLink {
@@ -177,12 +178,18 @@ impl DirectoryLink {
     /// Lets the directory start an actor elsewhere that this leaving node has stopped. An older directory does so once
     /// the node has left.
     pub fn report_left(&self, name: String, incarnation: Incarnation) {
-        let _reports = self.shared.reports();
-        if let Some(outbox) = &*self.shared.outbox.borrow()
-            && self.shared.protocol.load(Ordering::Acquire) >= V15
-        {
-            // If the outbox is closed, the next link's initial report omits the name.
-            let _ = outbox.send([FromNode::Started { name, incarnation, outcome: Err(HOST_LEFT.to_owned()) }]);
+        let mut reports = self.shared.reports();
+        if self.shared.protocol.load(Ordering::Acquire) >= V15 {
+            self.report_end(&mut reports, FromNode::Started { name, incarnation, outcome: Err(HOST_LEFT.to_owned()) });
+        }
+    }
+
+    /// Without a link nothing is sent, since the next link's initial report omits the name.
+    fn report_end(&self, reports: &mut Reports, end: FromNode) {
+        if let Some(ends) = &mut reports.ends_during_report {
+            ends.push(end);
+        } else if let Some(outbox) = &*self.shared.outbox.borrow() {
+            let _ = outbox.send([end]);
         }
     }
 
@@ -234,8 +241,7 @@ impl DirectoryLink {
             () = shared.leaders.later_than(term) => tracing::debug!("another node leads"),
         }
         {
-            let mut reports = shared.reports();
-            reports.releases = None;
+            let _reports = shared.reports();
             shared.outbox.send_replace(None);
         }
         outbox.close();
@@ -249,7 +255,7 @@ impl DirectoryLink {
         let shared = &*self.shared;
         // If the outbox is closed, another link follows.
         let _ = outbox.send([shared.introduction()]);
-        shared.reports().releases = Some(outbox.clone());
+        shared.reports().ends_during_report = Some(Vec::new());
         let mut last_name = String::new();
         loop {
             {
@@ -258,7 +264,8 @@ impl DirectoryLink {
                 last_name = names.last().map(|held| held.name.clone()).unwrap_or_default();
                 let is_last = names.len() < NAMES_PER_MESSAGE;
                 if outbox.send([FromNode::Names { names, is_last }]).is_err() || is_last {
-                    let _ = outbox.send(reports.waiting.drain(..));
+                    let ends = reports.ends_during_report.take().unwrap_or_default();
+                    let _ = outbox.send(reports.waiting.drain(..).chain(ends));
                     shared.outbox.send_replace(Some(outbox.clone()));
                     return;
                 }
@@ -341,10 +348,7 @@ impl Directory for DirectoryLink {
     }
 
     fn release(&self, name: String, actor: u64) {
-        if let Some(outbox) = &self.shared.reports().releases {
-            // If the outbox is closed, the next link's initial report omits the name.
-            let _ = outbox.send([FromNode::Released { name, actor }]);
-        }
+        self.report_end(&mut self.shared.reports(), FromNode::Released { name, actor });
     }
 }
 

@@ -11,7 +11,8 @@ use std::sync::atomic::Ordering;
 use actix::dev::MessageResponse;
 use actix::fut::wrap_future;
 use actix::{
-    Actor, AsyncContext, Context, Handler, Message, MessageResult, Response, ResponseActFuture, ResponseFuture,
+    Actor, ActorContext, AsyncContext, Context, Handler, Message, MessageResult, Response, ResponseActFuture,
+    ResponseFuture,
 };
 use futures::FutureExt;
 use futures::future::{Either, select};
@@ -130,7 +131,12 @@ impl<M: RemoteMessage> Delivered<M> {
             Delivery::Control(Control::Observe(observer)) => {
                 note_actor_task(observer.status());
                 observer.index_task();
-                context.spawn(wrap_future(observer.run()));
+                let unhosted = wrap_future::<_, A>(observer.run());
+                context.spawn(actix::ActorFutureExt::map(unhosted, |must_stop, _, context: &mut Context<A>| {
+                    if must_stop {
+                        context.stop();
+                    }
+                }));
             }
         }
     }

@@ -155,23 +155,29 @@ async fn wait_until(deadline: Instant, is_done: impl Fn() -> bool) {
 /// The functions for the node that hosts the actors.
 #[doc(hidden)]
 impl Actors {
-    /// Tells other nodes to stop sending to the actors of this node, which is leaving.
-    pub fn begin_draining(&self) {
-        self.table().all().for_each(|hosted| hosted.begin_drain(hosted.status.is_spawned));
-    }
-
     /// Returns whether a draining actor is idle or gone.
     pub fn is_drained(&self, actor: u64) -> bool {
         self.hosted(actor).is_none_or(|hosted| hosted.is_drained())
     }
 
-    /// Returns whether all actors of a leaving node are idle.
+    /// Tells other nodes to stop sending to the actors of this node, which is leaving, and returns whether all are idle.
+    /// It is polled, and a node may have a million. So it visits all only once those that were busy are done.
     pub fn are_all_drained(&self) -> bool {
-        // Actors may have been registered meanwhile.
-        self.begin_draining();
-        let are_idle = || self.table().all().all(|hosted| hosted.is_drained());
+        let mut busy = self.table().busy_in_drain.lock();
+        busy.retain(|actor| !self.is_drained(*actor));
         // During one pass, a handler may send to an actor that was checked already, and end.
-        are_idle() && are_idle()
+        for _ in 0..2 {
+            if !busy.is_empty() {
+                break;
+            }
+            for hosted in self.table().all() {
+                hosted.begin_drain(hosted.status.is_spawned);
+                if !hosted.is_drained() {
+                    busy.push(hosted.id);
+                }
+            }
+        }
+        busy.is_empty()
     }
 
     /// Drains an actor. Afterwards it takes no messages, and can be stopped.

@@ -128,12 +128,13 @@ impl EndObserver {
         }
     }
 
-    /// Waits until the actor is no longer hosted. A future in its context would keep it alive beyond that.
-    pub(crate) fn run(mut self) -> impl Future<Output = ()> {
+    /// Waits until the actor is no longer hosted, and returns whether it must stop then. A future in its context would
+    /// keep it alive beyond that.
+    pub(crate) fn run(mut self) -> impl Future<Output = bool> {
         poll_fn(move |task| {
-            // The closure must own the whole observer, and not only this field.
+            // The closure must own the whole observer, and not only these fields.
             let observer = &mut self;
-            observer.hosting.poll_unpin(task).map(drop)
+            observer.hosting.poll_unpin(task).map(|_| observer.status.is_on_demand.load(Ordering::Acquire))
         })
     }
 }

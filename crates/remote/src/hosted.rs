@@ -60,6 +60,8 @@ pub(crate) struct HostedStatus {
     pub(crate) name: Arc<str>,
     /// True if the cluster has spawned the actor, and so may start a successor.
     pub(crate) is_spawned: bool,
+    /// True if `lookup_or_start` has created the actor. Nobody else has its actix address, so it stops with its hosting.
+    pub(crate) is_on_demand: AtomicBool,
     /// True once the time of a drain is over. No further handler starts.
     pub(crate) is_cut: AtomicBool,
     pub(crate) stats: HandlerStats,

@@ -3,6 +3,7 @@
 //! The claim is made for an empty mailbox. Its actor is created only once the claim has won.
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::dev::channel::{self, AddressReceiver};
@@ -48,9 +49,12 @@ impl Actors {
         let mut has_lost = false;
         loop {
             match self.lookup::<A>(name.clone()).await {
-                Err(RemoteError::NotHeld { .. }) if may_start() => {}
-                Err(RemoteError::NotHeld { .. }) => return Err(RemoteError::Closed.into()),
+                Ok(addr) if self.has_ended_here(&addr) => {}
+                Err(RemoteError::NotHeld { .. }) => {}
                 found => return Ok(found?.on_demand()),
+            }
+            if !may_start() {
+                return Err(RemoteError::Closed.into());
             }
             if std::mem::replace(&mut has_lost, true) {
                 sleep(RETRY_INTERVAL).await;
@@ -58,10 +62,21 @@ impl Actors {
             let (sender, mailbox) = channel::channel(MAILBOX_CAPACITY);
             match self.register(name.clone(), Addr::new(sender)).await {
                 // Nothing is awaited from here on, so a cancelled call leaves no name without an actor.
-                Ok(addr) => return start(mailbox).map(|()| addr.on_demand()).map_err(StartError::Thread),
+                Ok(addr) => {
+                    // The name may be lost already.
+                    let Some(hosted) = self.hosted(addr.location().1) else { continue };
+                    hosted.status.is_on_demand.store(true, Ordering::Release);
+                    return start(mailbox).map(|()| addr.on_demand()).map_err(StartError::Thread);
+                }
                 Err(RegisterError::NameTaken { .. }) if Instant::now() < deadline => {}
                 Err(error) => return Err(error.into()),
             }
         }
+    }
+
+    /// Returns whether the directory has named an actor of this node whose end it has not heard of yet.
+    fn has_ended_here<A: Actor>(&self, addr: &RemoteAddr<A>) -> bool {
+        let (node, actor) = addr.location();
+        node == self.node() && self.hosted(actor).is_none_or(|hosted| !hosted.is_connected())
     }
 }

@@ -32,6 +32,8 @@ pub(crate) struct ActorTable {
     /// Notified when the table is no longer empty.
     pub(crate) filled: Notify,
     pub(crate) observations: Arc<Observations>,
+    /// The actors that the drain of a leaving node has last seen busy.
+    pub(crate) busy_in_drain: Mutex<Vec<ActorId>>,
     is_suspended: AtomicBool,
     inner: Mutex<ActorTableState>,
 }

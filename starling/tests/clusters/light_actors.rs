@@ -261,6 +261,25 @@ async fn after_its_end_a_room_is_not_waited_for_and_the_next_call_starts_another
 }
 
 #[tokio::test]
+async fn a_room_with_a_timer_stops_when_it_loses_its_name() {
+    let node = node(NodeRole::Auto, "node", &[]).await;
+    let stops = Arc::<AtomicU64>::default();
+    for _ in 0..20 {
+        let counted = stops.clone();
+        let create = |context: &mut Context<Room>| {
+            context.run_interval(Duration::from_secs(3600), |_, _| {});
+            Room { stops: counted, ..Room::default() }
+        };
+        // This follows the end of the last room at once.
+        let room = node.lookup_or_start("room", Threads::Shared, create).await.unwrap();
+        room.send(Order::Nothing).await.unwrap();
+        assert!(node.actors().unregister("room"));
+        with_timeout(room.end_reason()).await.unwrap();
+    }
+    eventually(async || (stops.load(Ordering::SeqCst) == 20).then_some(())).await;
+}
+
+#[tokio::test]
 async fn a_cancelled_call_leaves_the_name_free_and_a_wrong_type_is_an_error() {
     let leader = node(NodeRole::Auto, "leader", &[]).await;
     let node = node(NodeRole::Service, "service", &leader.listen_addrs()).await;
@@ -309,7 +328,8 @@ struct WaitingGuard;
 
 impl Drop for WaitingGuard {
     fn drop(&mut self) {
-        WAITING.fetch_sub(1, Ordering::SeqCst);
+        // As a pooled connection does, this needs a runtime.
+        tokio::spawn(async { WAITING.fetch_sub(1, Ordering::SeqCst) });
     }
 }
 

@@ -18,6 +18,7 @@ use actix::dev::channel::AddressReceiver;
 use actix::{Actor, Arbiter, ArbiterHandle, Context, System};
 use futures::future::LocalBoxFuture;
 use starling_remote::contain_panic;
+use tokio::runtime::Runtime;
 use tokio::sync::{oneshot, watch};
 use tokio::task::LocalSet;
 use tokio::time::{Instant, timeout_at};
@@ -46,6 +47,7 @@ type CreateActor = Box<dyn FnOnce() -> LocalBoxFuture<'static, ()> + Send>;
 /// Starts and stops the actors of a node's program.
 pub(crate) struct ActorThreads {
     system: System,
+    system_thread: ThreadId,
     pool: Pool,
     /// Each dedicated actor has a receiver until it has stopped, and each thread of the pool until all of its actors have.
     stop: watch::Sender<Option<StopRequest>>,
@@ -80,8 +82,8 @@ impl Drop for SpawnedGuard {
 }
 
 impl ActorThreads {
-    pub(crate) fn new(system: System) -> Arc<ActorThreads> {
-        Arc::new(ActorThreads { system, pool: Pool::default(), stop: watch::Sender::new(None) })
+    pub(crate) fn new(system: System, system_thread: ThreadId) -> Arc<ActorThreads> {
+        Arc::new(ActorThreads { system, system_thread, pool: Pool::default(), stop: watch::Sender::new(None) })
     }
 
     /// Starts an actor on this mailbox. With `None` it gets a runtime of its own.
@@ -140,7 +142,12 @@ impl ActorThreads {
 
     /// An arbiter joins the system of the thread that creates it.
     fn on_system_thread(&self, function: impl FnOnce() + Send + 'static) {
-        self.system.arbiter().spawn_fn(function);
+        // A system service runs there, and would wait for itself.
+        if std::thread::current().id() == self.system_thread {
+            function();
+        } else {
+            self.system.arbiter().spawn_fn(function);
+        }
     }
 
     /// Stops the actors, and waits for their `stopped`.
@@ -158,8 +165,17 @@ impl ActorThreads {
 }
 
 fn new_arbiter(threads: Option<Threads>) -> io::Result<ArbiterHandle> {
-    let arbiter = if threads.is_some() { Arbiter::try_with_tokio_rt(lasting_runtime) } else { Arbiter::try_new() };
+    let arbiter =
+        if threads.is_some() { Arbiter::try_with_tokio_rt(enter_lasting_runtime) } else { Arbiter::try_new() };
     Ok(arbiter?.handle())
+}
+
+/// Enters the runtime for the rest of this thread's life. An arbiter drops its futures after it has left its `block_on`,
+/// and a pooled connection may call `tokio::spawn` when it is dropped.
+fn enter_lasting_runtime() -> io::Result<&'static Runtime> {
+    let runtime = lasting_runtime()?;
+    std::mem::forget(runtime.enter());
+    Ok(runtime)
 }
 
 /// Runs an actor in a set of its own, which also gets the futures that it starts, and drops them all at the end.
