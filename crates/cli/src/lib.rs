@@ -442,6 +442,7 @@ fn parse_args(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Re
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     // This is the only point at which the process may still be single-threaded.
     take_from_environment();
+    starling_runtime::executor::silence_task_panics();
     starling_runtime::os::limit_malloc_arenas();
     starling_runtime::os::signals::survive_file_size_limit();
     #[cfg(target_os = "linux")]

@@ -16,7 +16,7 @@ use crate::compaction::Compaction;
 use crate::conflict::Resolution;
 use crate::members::{self, MembershipChange};
 use crate::node::configs;
-use crate::raft::{AppendResponse, LogId, Metrics, Vote};
+use crate::raft::{AppendRequest, AppendResponse, LogId, Metrics, Vote};
 use crate::shared::QuorumShared;
 use crate::wire::{QuorumAnswer, QuorumRequest};
 
@@ -65,6 +65,12 @@ pub(crate) async fn run(shared: Arc<QuorumShared>) -> DriverEnd {
     }
     driver.shared.update_view();
     DriverEnd::Stopped
+}
+
+/// The last entry of a leader's log, if the leader has applied it and all members have stored it.
+fn idle_log_end(metrics: &Metrics) -> Option<LogId> {
+    let end = metrics.last_applied.filter(|applied| Some(applied.index) == metrics.last_log_index)?;
+    metrics.replication.as_ref()?.values().all(|matching| *matching == Some(end)).then_some(end)
 }
 
 /// The outcome of a background task of the driver.
@@ -253,7 +259,10 @@ impl QuorumDriver {
                 && self.shared.store.disk_full().is_none()
                 && !self.shared.is_write_hung()
             {
-                let _ = self.shared.raft.trigger().heartbeat().await;
+                match idle_log_end(metrics) {
+                    Some(end) => self.repeat_commit(metrics, end),
+                    None => drop(self.shared.raft.trigger().heartbeat().await),
+                }
             }
         }
         self.wake_by(self.heartbeat_at);
@@ -301,6 +310,26 @@ impl QuorumDriver {
                     }
                     Ok(QuorumAnswer::Heartbeat(_)) => shared.rpc.lease.record_ack(vote.leader_id.term, to, now),
                     Ok(_) | Err(_) => {}
+                }
+                BackgroundOutcome::Nothing
+            });
+        }
+    }
+
+    /// Sends all members the request that openraft's heartbeat would send, since openraft logs each heartbeat that it is
+    /// asked for at the level `INFO`. `end` is the last entry, which is committed.
+    fn repeat_commit(&mut self, metrics: &Metrics, end: LogId) {
+        let members = metrics.membership_config.nodes().map(|(node, _)| *node);
+        for to in members.filter(|node| *node != self.shared.config.node) {
+            let (shared, vote) = (Arc::clone(&self.shared), metrics.vote);
+            self.tasks.spawn(async move {
+                let request =
+                    AppendRequest { vote, prev_log_id: Some(end), entries: Vec::new(), leader_commit: Some(end) };
+                let answer = shared.rpc.send_request(to, QuorumRequest::Append(request)).await;
+                let is_rejected = matches!(answer, Ok(QuorumAnswer::Append(answer)) if !answer.is_success());
+                // The member has lost entries, or follows another leader. Openraft must get that answer itself.
+                if is_rejected && !shared.is_write_hung() {
+                    let _ = shared.raft.trigger().heartbeat().await;
                 }
                 BackgroundOutcome::Nothing
             });

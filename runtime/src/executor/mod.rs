@@ -46,6 +46,8 @@ use self::pipelining::ForwardedTasks;
 pub use self::pipelining::{TaskPipeline, forward_next_task, recall_forwarded_tasks};
 use self::preparing::Preparation;
 pub use self::preparing::preparing;
+#[doc(hidden)]
+pub use self::run::silence_task_panics;
 use self::run::{install_panic_hook, run};
 pub use self::steps::begin_step;
 pub use self::waiting::block_on;

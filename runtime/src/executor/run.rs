@@ -4,6 +4,7 @@ use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -132,16 +133,26 @@ thread_local! {
     static IN_TASK: Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
-/// Installs a panic hook that records the location of a task's panic instead of printing it, since the client receives
-/// it. Other panics are printed as usual.
+static ARE_TASK_PANICS_SILENT: AtomicBool = AtomicBool::new(false);
+
+/// Keeps the panics of tasks from the previous panic hook, which would print them. It is for the command line, whose
+/// users get them from their client.
+#[doc(hidden)]
+pub fn silence_task_panics() {
+    ARE_TASK_PANICS_SILENT.store(true, Ordering::Relaxed);
+}
+
+/// Installs a panic hook that records the location of a task's panic for the client, and then calls the previous hook.
 pub(super) fn install_panic_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
-            if IN_TASK.get() {
+            let is_in_task = IN_TASK.get();
+            if is_in_task {
                 PANIC_LOCATION.set(info.location().map(ToString::to_string));
-            } else {
+            }
+            if !(is_in_task && ARE_TASK_PANICS_SILENT.load(Ordering::Relaxed)) {
                 previous_hook(info);
             }
         }));
