@@ -3,8 +3,8 @@
 //! An actor turns a link's messages into events, feeds them to its state machine, and performs the effects. It makes no
 //! decisions. [`Node`] is one node of a cluster. The client, [`Cluster`], is re-exported from `starling-client`.
 //!
-//! The modules build on each other in this order: `data_dir`, `node_config`, `metrics`, `node`, `embedded`. Each
-//! imports only modules that are named before it.
+//! The modules build on each other in this order: `data_dir`, `node_config`, `metrics`, `node`, `embedded`,
+//! `testing`. Each imports only modules that are named before it.
 
 // Programs can name this crate's public types, so new ones must be able to grow.
 #![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
@@ -17,6 +17,7 @@ mod node;
 mod node_config;
 #[cfg(test)]
 mod order_tests;
+pub mod testing;
 
 pub use data_dir::DataDir;
 #[cfg(feature = "entities")]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use starling_client::embed::TASKS_MAX;
 use starling_core::spec::Resources;
-use starling_runtime::mesh::{Mesh, MeshLimits, Multiaddr};
+use starling_runtime::mesh::{Mesh, MeshLimits, Multiaddr, NetworkSwitch};
 use starling_runtime::secret::{ClusterSecret, Ticket};
 use starling_runtime::store::{MemoryConfig, SharedLimit};
 
@@ -95,6 +95,8 @@ pub fn is_loopback(addr: &Multiaddr) -> bool {
 pub struct MeshOptions {
     pub(crate) death_timeout: Option<Duration>,
     pub(crate) limits: MeshLimits,
+    /// Set on the nodes of a test cluster.
+    pub(crate) switch: Option<NetworkSwitch>,
     pub(crate) cluster: Option<ClusterLabel>,
     pub(crate) joined_by_file: Option<JoinedByFile>,
     pub(crate) is_stealing_disabled: bool,

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules in the order in which the crate's documentation names them.
-const ORDER: [&str; 5] = ["data_dir", "node_config", "metrics", "node", "embedded"];
+const ORDER: [&str; 6] = ["data_dir", "node_config", "metrics", "node", "embedded", "testing"];
 
 /// The source files of a module, which is a file or a directory.
 fn files(path: &Path) -> Vec<PathBuf> {

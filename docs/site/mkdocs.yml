@@ -82,6 +82,7 @@ nav:
       - arrays.md
       - jobs.md
       - actors.md
+      - testing-actors.md
       - entities.md
       - operating-entities.md
       - coordination.md

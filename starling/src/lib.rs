@@ -211,6 +211,24 @@ pub use starling_runtime::task::{
 };
 pub use starling_runtime::value::{Buffer, Data, Value};
 
+/// Tools for your tests: a cluster whose nodes fail on demand, and a check of your types' encoding.
+///
+/// ```no_run
+/// use starling::testing::TestCluster;
+///
+/// # async fn run() -> Result<(), starling::testing::TestClusterError> {
+/// let mut cluster = TestCluster::start(3).await?;
+/// let leader = cluster.wait_for_leader().await?;
+/// cluster.kill(leader).await;
+/// assert_ne!(cluster.wait_for_leader().await?, leader);
+/// cluster.restart(leader).await?;
+/// # Ok(())
+/// # }
+/// ```
+pub mod testing {
+    pub use starling_actors::testing::{NodeSetup, RoundTripError, TestCluster, TestClusterError, round_trip};
+}
+
 /// The imports of a program that uses bags or arrays: `use starling::prelude::*`.
 ///
 /// The macro `task!` is here and not at the root, where the attribute `#[starling::task]` has this name.

@@ -1,12 +1,13 @@
 //! One node of a cluster, with its mesh and its actors.
 //!
 //! This module imports `client`, because tasks and actors on a node are clients of the cluster. It also imports `link`,
-//! `node_config` and `data_dir`. Only `embedded` imports this module.
+//! `node_config` and `data_dir`. Only `embedded` and `testing` import this module.
 
 mod actor_host;
 mod actor_thread;
 mod cluster_identity;
 mod coordination_actor;
+mod crash;
 mod default_directory;
 mod departure;
 mod directory_actor;

@@ -102,7 +102,7 @@ impl Node {
             limits: options.limits.clone(),
         };
         let served_store = ServedStore::new(store.clone());
-        let (mesh, events) = Mesh::start(mesh_config, served_store.clone()).await?;
+        let (mesh, events) = Mesh::start_with_switch(mesh_config, served_store.clone(), options.switch.clone()).await?;
         if is_open_by_accident(&config, &options) {
             tracing::warn!(
                 "this node listens beyond loopback without a secret, so anybody who can reach it may run its tasks and \

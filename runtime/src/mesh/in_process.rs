@@ -36,7 +36,7 @@ pub fn link_in_memory() {
 
 /// Lets other nodes find a mesh that runs on the current runtime.
 pub(super) fn register(mesh: &Arc<MeshShared>) {
-    if let Some(meshes) = meshes().as_mut() {
+    if let Some(meshes) = meshes().as_mut().filter(|_| mesh.switch.is_none()) {
         meshes.retain(|(mesh, _)| mesh.strong_count() > 0);
         meshes.push((Arc::downgrade(mesh), Handle::current()));
     }
@@ -44,6 +44,9 @@ pub(super) fn register(mesh: &Arc<MeshShared>) {
 
 /// Opens a link to a node of this process. `None` if there is no such node that has admitted this one.
 pub(super) async fn open(local: &MeshShared, node: NodeId, hello: &Bytes, terms: LinkTerms) -> Option<Link> {
+    if local.switch.is_some() {
+        return None;
+    }
     let (peer, runtime) = meshes().iter().flatten().find_map(|(mesh, runtime)| {
         let mesh = mesh.upgrade().filter(|mesh| mesh.node == node && !mesh.drain.is_cancelled())?;
         Some((mesh, runtime.clone()))

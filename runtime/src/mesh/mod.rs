@@ -36,6 +36,7 @@ mod http;
 #[cfg(target_os = "linux")]
 mod huge_pages;
 mod in_process;
+mod isolation;
 #[cfg(all(test, target_os = "linux"))]
 mod layout_tests;
 mod link;
@@ -79,6 +80,8 @@ pub use admission::Refusal;
 pub use error::MeshError;
 #[doc(hidden)]
 pub use in_process::link_in_memory;
+#[doc(hidden)]
+pub use isolation::NetworkSwitch;
 pub use libp2p::multiaddr::Protocol;
 pub use libp2p::{Multiaddr, identity};
 pub use link::{Link, LinkError, LinkReceiver, LinkSender};
@@ -308,12 +311,23 @@ impl Mesh {
         config: MeshConfig,
         blocks: Arc<dyn BlockStore>,
     ) -> Result<(Mesh, mpsc::Receiver<MeshEvent>), MeshError> {
-        Mesh::start_boxed(config, blocks).await
+        Mesh::start_boxed(config, blocks, None).await
+    }
+
+    /// As [`start`](Mesh::start), with a switch by which a test can isolate the node.
+    #[doc(hidden)]
+    pub async fn start_with_switch(
+        config: MeshConfig,
+        blocks: Arc<dyn BlockStore>,
+        switch: Option<NetworkSwitch>,
+    ) -> Result<(Mesh, mpsc::Receiver<MeshEvent>), MeshError> {
+        Mesh::start_boxed(config, blocks, switch).await
     }
 
     async fn start_inner(
         config: MeshConfig,
         blocks: Arc<dyn BlockStore>,
+        switch: Option<NetworkSwitch>,
     ) -> Result<(Mesh, mpsc::Receiver<MeshEvent>), MeshError> {
         let MeshConfig { keypair, listen, secret, member, limits } = config;
         if member.name.len() > NAME_BYTES_MAX {
@@ -326,7 +340,7 @@ impl Mesh {
         let node = node_of(&keypair.public().to_peer_id()).ok_or(MeshError::KeyType)?;
         let expected_conns = direct::ExpectedConnections::default();
         let http = http::HttpHint::default();
-        let mut swarm = net::swarm(&keypair, &limits, expected_conns.clone(), http.clone())?;
+        let mut swarm = net::swarm(&keypair, &limits, expected_conns.clone(), http.clone(), switch.clone())?;
         let (listen_addrs, startup_events) = listen::listen(&mut swarm, &listen).await?;
         let advertised = addr::advertised_addrs(&listen_addrs);
         let dialable = !advertised.is_empty();
@@ -337,7 +351,8 @@ impl Mesh {
         let (events, events_rx) = mpsc::channel(limits.event_queue.max(1));
         let addrs = (listen_addrs, dialable);
         let shared =
-            Arc::new(MeshShared::new(node, keyring, limits, blocks, expected_conns, addrs, cmds, inbound_events));
+            MeshShared::new(node, keyring, limits, blocks, expected_conns, addrs, cmds, inbound_events, switch);
+        let shared = Arc::new(shared);
         in_process::register(&shared);
         shared.spawn(access::persistence::persist_keyrings(shared.clone(), shared.keyring.subscribe()));
         let driver = driver::MeshDriver::new(shared.clone(), swarm, membership);
@@ -587,8 +602,9 @@ impl Mesh {
     fn start_boxed(
         config: MeshConfig,
         blocks: Arc<dyn BlockStore>,
+        switch: Option<NetworkSwitch>,
     ) -> BoxFuture<'static, Result<(Mesh, mpsc::Receiver<MeshEvent>), MeshError>> {
-        Box::pin(Mesh::start_inner(config, blocks))
+        Box::pin(Mesh::start_inner(config, blocks, switch))
     }
 
     #[inline(never)]

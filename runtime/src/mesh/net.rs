@@ -32,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 use super::access::Admitted;
 use super::direct::ExpectedConnections;
 use super::http::HttpHint;
+use super::isolation::{NetworkSwitch, SwitchedStream};
 use super::usage::{ConnUsage, CountedStream};
 use super::{MeshError, MeshLimits, muxer, sockets};
 
@@ -59,6 +60,7 @@ pub(crate) fn swarm(
     limits: &MeshLimits,
     expected_conns: ExpectedConnections,
     http: HttpHint,
+    switch: Option<NetworkSwitch>,
 ) -> Result<Swarm<Behaviour>, MeshError> {
     let noise = noise::Config::new(keypair).map_err(|error| MeshError::Transport(error.to_string()))?;
     let admission_flags = AdmissionFlags::default();
@@ -66,7 +68,8 @@ pub(crate) fn swarm(
     let transport = tcp::tokio::Transport::new(tcp::Config::new().nodelay(true))
         .map(|stream, _| sockets::configure(stream))
         .and_then(move |stream, point| expected_conns.intercept(stream, point))
-        .and_then(move |stream, point| http.intercept(stream, point));
+        .and_then(move |stream, point| http.intercept(stream, point))
+        .map(move |stream, _| SwitchedStream::new(stream, switch));
     let transport = TransportTimeout::new(transport, limits.handshake_timeout)
         .upgrade(Version::V1)
         .authenticate(noise)

@@ -97,8 +97,9 @@ impl LeasedStream {
 }
 
 impl StreamPool {
-    pub(crate) fn new(streams_max: usize) -> StreamPool {
-        StreamPool { nodes: Mutex::default(), streams_max, side_channels: Arc::new(Semaphore::new(SIDE_CHANNELS_MAX)) }
+    pub(crate) fn new(streams_max: usize, has_side_channels: bool) -> StreamPool {
+        let side_channels = Arc::new(Semaphore::new(if has_side_channels { SIDE_CHANNELS_MAX } else { 0 }));
+        StreamPool { nodes: Mutex::default(), streams_max, side_channels }
     }
 
     pub(crate) fn gate(&self, node: NodeId, plane: Plane) -> DialGate {

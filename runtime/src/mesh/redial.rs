@@ -4,10 +4,11 @@
 //! most duplicate connections. An unresponsive node is retried with backoff for as long as it is wanted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use libp2p::Multiaddr;
 use starling_core::ids::NodeId;
+use tokio::time::Instant;
 
 /// The largest number of dials in progress.
 const IN_FLIGHT_MAX: usize = 8;

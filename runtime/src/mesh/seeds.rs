@@ -4,12 +4,11 @@
 //! Gossip forgets a node immediately when it leaves, and eventually when it fails. Seeds are never forgotten, so a node
 //! that restarts at a seed address is found again, even with a new identity.
 
-use std::time::Instant;
-
 use libp2p::{Multiaddr, PeerId};
 use parking_lot::Mutex;
 use starling_core::ids::NodeId;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::redial::backoff;
 use super::shared::{Cmd, MeshShared};

@@ -20,6 +20,7 @@ use super::access::{Access, AccessReport, Admitted, Keyring};
 use super::accounts::{PeerAccount, PeerAccounts};
 use super::admission::Plane;
 use super::direct::ExpectedConnections;
+use super::isolation::NetworkSwitch;
 use super::link::{self, Link, LinkLimits, LinkSender};
 use super::net::{self, Conn, OpenError};
 use super::pool::StreamPool;
@@ -220,6 +221,8 @@ pub(crate) struct MeshShared {
     pub(crate) traffic: BlockTraffic,
     /// The dedicated block connections that peers are about to dial.
     pub(crate) expected_conns: ExpectedConnections,
+    /// Set on the nodes of a test cluster.
+    pub(crate) switch: Option<NetworkSwitch>,
     /// Permits for streams that are relayed for others.
     pub(crate) relays: Arc<Semaphore>,
     /// Per node, a token that flushes and closes its links. Has an entry for each node that has had links since it was
@@ -247,6 +250,7 @@ impl MeshShared {
         (listen_addrs, dialable): (Vec<Multiaddr>, bool),
         cmds: mpsc::Sender<Cmd>,
         inbound_events: mpsc::Sender<MeshEvent>,
+        switch: Option<NetworkSwitch>,
     ) -> MeshShared {
         let cancel = CancellationToken::new();
         let view = watch::Sender::new(Arc::default());
@@ -271,7 +275,8 @@ impl MeshShared {
             table: Mutex::default(),
             table_changed: watch::Sender::new(()),
             pending_joins: PendingJoins::default(),
-            pool: StreamPool::new(limits.bulk_streams_per_node),
+            pool: StreamPool::new(limits.bulk_streams_per_node, switch.is_none()),
+            switch,
             traffic: BlockTraffic::default(),
             expected_conns,
             relays: Arc::new(Semaphore::new(limits.relays_max)),

@@ -1,12 +1,13 @@
 //! Authorizes gossip: filters each peer's membership updates by its access level.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use libp2p::Multiaddr;
 use libp2p::swarm::ConnectionId;
 use starling_core::ids::NodeId;
 use starling_membership::{Ident, Message, Profile, Report, State};
+use tokio::time::Instant;
 
 use super::MeshDriver;
 use crate::mesh::profile::MemberProfile;

@@ -4,11 +4,12 @@
 //! the other side replies `Released` unless it needs the connection. Both then stop opening streams on it, and close it
 //! after the last one.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use libp2p::swarm::ConnectionId;
 use starling_core::ids::NodeId;
 use starling_membership::Disconnect;
+use tokio::time::Instant;
 
 use super::MeshDriver;
 use crate::mesh::admission::Plane;

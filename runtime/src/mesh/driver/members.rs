@@ -1,10 +1,10 @@
 //! Performs the effects of the membership state machine.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use starling_core::ids::NodeId;
 use starling_membership::{Departure, Effect};
+use tokio::time::Instant;
 
 use super::{LEAVE_GRACE, MeshDriver, close_later};
 use crate::mesh::DownReason;

@@ -2,6 +2,8 @@
 //!
 //! It never waits for another task: a message to a full queue is dropped. Handshakes, links and transfers run in their
 //! own tasks, which report their results back.
+//!
+//! Its clock is that of its timer, tokio's. With any other, it would spin while a test has paused tokio's clock.
 
 mod access;
 mod accounts;
@@ -13,7 +15,7 @@ mod upgrade;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
@@ -23,6 +25,7 @@ use libp2p::{Multiaddr, PeerId, Stream, StreamProtocol};
 use starling_core::ids::NodeId;
 use starling_membership::{Departure, Disconnect, Membership, Message, Profile, State};
 use tokio::sync::{Semaphore, mpsc};
+use tokio::time::Instant;
 
 use self::access::UnverifiedLeaders;
 use self::handshake::{admit_dialed, admit_inbound};
@@ -30,6 +33,7 @@ use self::upgrade::EarlierNodes;
 use super::access::Access;
 use super::access::guard::guard;
 use super::admission::Plane;
+use super::isolation::NetworkSwitch;
 use super::listen::StartupEvents;
 use super::net::{self, Behaviour, BehaviourEvent, Conn};
 use super::profile::MemberProfile;
@@ -130,7 +134,7 @@ impl MeshDriver {
                 // `shared` holds the sender, so the channel stays open.
                 Ok(()) = always_dialed.changed() => self.plan_dials(),
                 // A leaving node does not probe, dial or declare others down.
-                () = tokio::time::sleep_until(wake.into()), if !self.leaving => {}
+                () = tokio::time::sleep_until(wake), if !self.leaving => {}
                 () = cancel.cancelled() => break,
             }
             // A timer that was recreated after each input could starve under load.
@@ -214,6 +218,11 @@ impl MeshDriver {
 
     /// Begins a dial. Returns the id of its connection, unless it has failed at once.
     fn dial(&mut self, pending: PendingDial, addrs: Vec<Multiaddr>) -> Option<ConnectionId> {
+        if self.shared.switch.as_ref().is_some_and(NetworkSwitch::is_isolated) {
+            let error = MeshError::Unreachable { addr: pending.addr.clone(), why: "this node is isolated".to_owned() };
+            self.finish_dial(pending, Err(error));
+            return None;
+        }
         let opts = match pending.node {
             None => DialOpts::unknown_peer_id().address(pending.addr.clone()).allocate_new_port().build(),
             Some(node) => {
