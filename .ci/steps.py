@@ -98,7 +98,7 @@ GATE = [
         .ci/lint-python target/python .ci/cache .ci/rust-watchdog .ci/venv $(ls .ci/*.py | grep -vE '/(test_|conftest)')
         .ci/lint-python target/python integration-tests/compat/*.py
         .ci/lint-python --no-types target/python .ci crates
-        .ci/lint-python --no-types target/python integration-tests/{entities,first-hour,platforms,tests,upgrade}
+        .ci/lint-python --no-types target/python integration-tests/{entities,first-hour,outside,platforms,tests,upgrade}
         .ci/deny; .ci/lint-shell""",
         needs=PACKAGES,
     ),
@@ -185,6 +185,16 @@ OPTIONAL = [
         locks=CARGO,
         can_yield=True,
         paths=("integration-tests/outside", "crates/macros"),
+    ),
+    Step(
+        "packages",
+        "a user's crate on the packages of Starling's crates",
+        f"{AS_USER} integration-tests/outside/packages",
+        needs=FULL,
+        load=COMPILING,
+        locks=CARGO,
+        can_yield=True,
+        paths=("integration-tests/outside", "*Cargo.toml", "*/build.rs"),
     ),
     Step(
         "bench",
@@ -408,6 +418,12 @@ RELEASE = [
         "plain-cargo",
         "cargo build, cargo run and cargo test in a fresh clone, without root",
         f"{AS_USER} integration-tests/plain-cargo",
+        load=ALONE,
+    ),
+    Step(
+        "all-packages",
+        "a user's crate on the packages of Starling's crates, with all features",
+        f"{AS_USER} integration-tests/outside/packages --all-features",
         load=ALONE,
     ),
     Step(

@@ -168,9 +168,10 @@ mod tests {
 
     #[test]
     fn the_grafana_dashboard_uses_only_existing_metrics() {
-        const BOARD: &str = include_str!("../../../deploy/grafana/starling.json");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/grafana/starling.json");
+        let board = std::fs::read_to_string(path).unwrap();
         let text = text(&Overview::default());
-        let words = BOARD.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+        let words = board.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         let unknown: Vec<&str> =
             words.filter(|word| word.starts_with("starling_") && !text.contains(&format!("# TYPE {word} "))).collect();
         assert_eq!(unknown, [""; 0]);

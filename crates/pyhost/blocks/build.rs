@@ -1,6 +1,6 @@
 //! Builds the shared library that this crate embeds. It is optimized in every profile.
 
-#[path = "../allocator/shared_library.rs"]
+// A symlink to the allocator's file, which `cargo package` copies.
 mod shared_library;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

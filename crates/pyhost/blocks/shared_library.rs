@@ -1,0 +1,1 @@
+../allocator/shared_library.rs
