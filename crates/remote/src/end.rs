@@ -7,12 +7,12 @@ use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::Poll;
+use std::task::{Poll, Waker};
 
 use futures::FutureExt;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, watch};
 use tokio::task::Id as TaskId;
 
 use crate::hosted::HostedStatus;
@@ -103,18 +103,12 @@ impl Observations {
 pub(crate) struct EndObserver {
     status: Arc<HostedStatus>,
     observations: Arc<Observations>,
-    hosting: oneshot::Receiver<()>,
 }
 
 impl EndObserver {
-    /// Creates an observer, which runs until the returned sender is dropped.
-    pub(crate) fn new(
-        status: Arc<HostedStatus>,
-        observations: Arc<Observations>,
-    ) -> (EndObserver, oneshot::Sender<()>) {
-        let (hosting_tx, hosting) = oneshot::channel();
+    pub(crate) fn new(status: Arc<HostedStatus>, observations: Arc<Observations>) -> EndObserver {
         status.is_observed.store(true, Ordering::Release);
-        (EndObserver { status, observations, hosting }, hosting_tx)
+        EndObserver { status, observations }
     }
 
     pub(crate) fn status(&self) -> &HostedStatus {
@@ -130,11 +124,18 @@ impl EndObserver {
 
     /// Waits until the actor is no longer hosted, and returns whether it must stop then. A future in its context would
     /// keep it alive beyond that.
-    pub(crate) fn run(mut self) -> impl Future<Output = bool> {
+    pub(crate) fn run(self) -> impl Future<Output = bool> {
+        let mut registered: Option<Waker> = None;
         poll_fn(move |task| {
-            // The closure must own the whole observer, and not only these fields.
-            let observer = &mut self;
-            observer.hosting.poll_unpin(task).map(|_| observer.status.is_on_demand.load(Ordering::Acquire))
+            let status = self.status();
+            // actix polls this after each message, so the usual case only reads.
+            if !registered.as_ref().is_some_and(|waker| waker.will_wake(task.waker())) {
+                status.observer_waker.register(registered.insert(task.waker().clone()));
+            }
+            if status.is_unhosted.load(Ordering::Acquire) {
+                return Poll::Ready(status.is_on_demand.load(Ordering::Acquire));
+            }
+            Poll::Pending
         })
     }
 }
@@ -149,6 +150,8 @@ impl Drop for EndObserver {
         if let Some(Some(task)) = self.status.task.get() {
             self.observations.tasks.lock().remove(&(*task, self.status.id));
         }
+        // Addresses may keep the status, and a waker would keep the memory of the actor's task.
+        self.status.observer_waker.take();
         self.status.is_observed.store(false, Ordering::Release);
         self.observations.unobserved.lock().push(self.status.id);
         self.observations.has_unobserved.notify_one();

@@ -5,10 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use actix::{Actor, Addr, Context};
+use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use starling_core::directory::{HeldName, Incarnation};
 use starling_core::ids::NodeId;
 use tokio::sync::{Semaphore, oneshot};
+use tokio::task::coop::consume_budget;
 
 use crate::actors::Actors;
 use crate::deadlock::WaitKind;
@@ -37,8 +39,6 @@ pub(crate) struct HostedActor {
     /// The flows of the links that lead to the actor.
     links: Mutex<Vec<Weak<LinkFlow>>>,
     is_connected: fn(&AnyAddr) -> bool,
-    /// Dropping this ends the actor's [`EndObserver`].
-    hosting: Mutex<Option<oneshot::Sender<()>>>,
     pub(crate) is_removed: AtomicBool,
     /// True if the actor is a member of a group, and holds no name.
     pub(crate) is_group_member: bool,
@@ -67,6 +67,9 @@ pub(crate) struct HostedStatus {
     pub(crate) stats: HandlerStats,
     /// True until the actor's [`EndObserver`] is dropped.
     pub(crate) is_observed: AtomicBool,
+    /// True once the [`HostedActor`] is dropped, which wakes the observer.
+    pub(crate) is_unhosted: AtomicBool,
+    pub(crate) observer_waker: AtomicWaker,
     /// The task of the actor's context. It is set before the first handler runs.
     pub(crate) task: OnceLock<Option<tokio::task::Id>>,
     pub(crate) actor_task: ActorTask,
@@ -93,14 +96,21 @@ impl HostedStatus {
 }
 
 /// Flow control for local senders: counts the messages that the actor has not handled yet.
+///
+/// Both sides write its reference count for each message, so each side's fields have cache lines of their own.
 pub(crate) struct LocalFlow {
-    /// The permits for further messages. They have a cache line of their own, since both sides write the reference
-    /// count of this struct for each message.
-    window: CachePadded<Semaphore>,
-    /// The numbers of messages sent and settled. Senders write the first and the actor writes the second, so each has a
-    /// cache line of its own.
-    sent: CachePadded<AtomicU64>,
-    settled: CachePadded<AtomicU64>,
+    senders: CachePadded<SenderSide>,
+    actor: CachePadded<ActorSide>,
+}
+
+struct SenderSide {
+    /// The permits for further messages.
+    window: Semaphore,
+    sent: AtomicU64,
+}
+
+struct ActorSide {
+    settled: AtomicU64,
     /// The number of messages that were admitted without a permit. As many permits are withheld later.
     excess: AtomicU64,
     status: Arc<HostedStatus>,
@@ -118,40 +128,37 @@ const PERMIT_BATCH: u64 = 64;
 impl LocalFlow {
     fn new(status: Arc<HostedStatus>) -> LocalFlow {
         LocalFlow {
-            window: CachePadded(Semaphore::new(WINDOW as usize)),
-            sent: CachePadded(AtomicU64::new(0)),
-            settled: CachePadded(AtomicU64::new(0)),
-            excess: AtomicU64::new(0),
-            status,
+            senders: CachePadded(SenderSide { window: Semaphore::new(WINDOW as usize), sent: AtomicU64::new(0) }),
+            actor: CachePadded(ActorSide { settled: AtomicU64::new(0), excess: AtomicU64::new(0), status }),
         }
     }
 
     /// Acquires a permit of the window, waiting if necessary.
     async fn acquire(&self) {
         // The semaphore is never closed.
-        if let Ok(permit) = self.window.0.acquire().await {
+        if let Ok(permit) = self.senders.0.window.acquire().await {
             permit.forget();
-            self.sent.0.fetch_add(1, Ordering::Relaxed);
+            self.senders.0.sent.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Acquires a permit of the window if one is available.
     pub(crate) fn try_acquire(&self) -> bool {
-        let Ok(permit) = self.window.0.try_acquire() else { return false };
+        let Ok(permit) = self.senders.0.window.try_acquire() else { return false };
         permit.forget();
-        self.sent.0.fetch_add(1, Ordering::Relaxed);
+        self.senders.0.sent.fetch_add(1, Ordering::Relaxed);
         true
     }
 
     fn unhandled(&self) -> u64 {
-        let settled = self.settled.0.load(Ordering::Acquire);
-        self.sent.0.load(Ordering::Relaxed).saturating_sub(settled)
+        let settled = self.actor.0.settled.load(Ordering::Acquire);
+        self.senders.0.sent.load(Ordering::Relaxed).saturating_sub(settled)
     }
 }
 
 impl FlowControl for LocalFlow {
     fn status(&self) -> &HostedStatus {
-        &self.status
+        &self.actor.0.status
     }
 
     fn origin(&self) -> Origin {
@@ -159,11 +166,11 @@ impl FlowControl for LocalFlow {
     }
 
     fn handled(&self) {
-        let settled = self.settled.0.fetch_add(1, Ordering::Release) + 1;
+        let settled = self.actor.0.settled.fetch_add(1, Ordering::Release) + 1;
         if settled.is_multiple_of(PERMIT_BATCH) {
             let withhold = |excess: u64| (excess > 0).then(|| excess.saturating_sub(PERMIT_BATCH));
-            let excess = self.excess.fetch_update(Ordering::Relaxed, Ordering::Relaxed, withhold).unwrap_or(0);
-            self.window.0.add_permits(PERMIT_BATCH.saturating_sub(excess) as usize);
+            let excess = self.actor.0.excess.fetch_update(Ordering::Relaxed, Ordering::Relaxed, withhold).unwrap_or(0);
+            self.senders.0.window.add_permits(PERMIT_BATCH.saturating_sub(excess) as usize);
         }
     }
 
@@ -206,7 +213,6 @@ impl HostedActor {
             status,
             links: Mutex::default(),
             is_connected: |addr| addr.downcast_ref::<Addr<A>>().is_some_and(Addr::connected),
-            hosting: Mutex::default(),
             is_removed: AtomicBool::new(false),
             is_group_member,
             spawned,
@@ -218,9 +224,12 @@ impl HostedActor {
 
     /// Sends the actor an observer of its end.
     pub(crate) fn observe(&self, observations: &Arc<Observations>) {
-        let (observer, hosting) = EndObserver::new(self.status.clone(), observations.clone());
-        *self.hosting.lock() = Some(hosting);
-        self.send_control(Control::Observe(observer));
+        self.send_control(Control::Observe(EndObserver::new(self.status.clone(), observations.clone())));
+    }
+
+    /// As [`HostedStatus::is_spawned`], without reading the cache lines of the actor's thread.
+    pub(crate) fn is_spawned(&self) -> bool {
+        self.spawned.is_some()
     }
 
     /// Returns whether the actor gets messages.
@@ -263,6 +272,15 @@ impl HostedActor {
     /// Waits until a sender on this node may queue a message. If the handlers that hold the window wait for the sender,
     /// as the actor's own may, it waits only for the messages in the mailbox.
     pub(crate) async fn acquire(&self, actors: &Actors) {
+        // A loop of tells must yield now and then.
+        consume_budget().await;
+        if !self.local.try_acquire() {
+            // The box keeps the future of each message small.
+            Box::pin(self.wait_for_permit(actors)).await;
+        }
+    }
+
+    async fn wait_for_permit(&self, actors: &Actors) {
         let target = (actors.node(), self.id);
         if !is_called_by(&self.status)
             && actors.unless_deadlocked(target, WaitKind::Window, self.local.acquire()).await.is_some()
@@ -277,8 +295,8 @@ impl HostedActor {
             biased;
             () = self.local.acquire() => {}
             () = barrier => {
-                self.local.excess.fetch_add(1, Ordering::Relaxed);
-                self.local.sent.0.fetch_add(1, Ordering::Relaxed);
+                self.local.actor.0.excess.fetch_add(1, Ordering::Relaxed);
+                self.local.senders.0.sent.fetch_add(1, Ordering::Relaxed);
             }
         }
     }
@@ -324,5 +342,12 @@ impl HostedActor {
 
     pub(crate) fn info(&self) -> ActorInfo {
         ActorInfo { actor: self.id, type_name: self.type_name.to_owned() }
+    }
+}
+
+impl Drop for HostedActor {
+    fn drop(&mut self) {
+        self.status.is_unhosted.store(true, Ordering::Release);
+        self.status.observer_waker.wake();
     }
 }

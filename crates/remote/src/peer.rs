@@ -19,6 +19,7 @@ use starling_core::ids::NodeId;
 use starling_core::protocol::V15;
 use starling_runtime::mesh::{LinkReceiver, Mesh};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, oneshot, watch};
+use tokio::task::coop::consume_budget;
 use tokio::time::timeout;
 
 use crate::actors::Actors;
@@ -508,14 +509,25 @@ impl RemoteTarget {
     /// Waits for a permit of the window. If the handlers that hold it wait for the caller, it waits only for the messages
     /// in the mailbox. `None` if the link is closed.
     pub(crate) async fn acquire(&self, actors: &Actors) -> Option<Permit<'_>> {
+        // A loop of tells must yield now and then.
+        consume_budget().await;
+        match self.window.try_acquire() {
+            Ok(permit) => permit.forget(),
+            // The box keeps the future of each message small.
+            Err(_) => Box::pin(self.wait_for_permit(actors)).await?,
+        }
+        Some(Permit(self))
+    }
+
+    async fn wait_for_permit(&self, actors: &Actors) -> Option<()> {
         match actors.unless_deadlocked(self.location(), WaitKind::Window, self.window.acquire()).await {
             Some(permit) => permit.ok()?.forget(),
             None => {
-                Box::pin(self.pass_barrier(actors)).await?;
+                self.pass_barrier(actors).await?;
                 self.excess.fetch_add(1, Ordering::AcqRel);
             }
         }
-        Some(Permit(self))
+        Some(())
     }
 
     fn release(&self, permits: u64) {

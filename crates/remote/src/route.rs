@@ -38,7 +38,8 @@ pub(crate) struct Address {
     pub(crate) is_on_demand: bool,
     /// The node that sends. Unset in an address that was decoded outside of a message or task.
     actors: OnceLock<Actors>,
-    lost: Arc<LostTells>,
+    /// Set by the first tell.
+    lost: OnceLock<Arc<LostTells>>,
     /// True during a lookup in the background, and the pause after it.
     is_resolving: AtomicBool,
     state: Mutex<AddressState>,
@@ -124,7 +125,7 @@ impl Address {
             actor_type,
             is_on_demand: false,
             actors: actors.map_or_else(OnceLock::new, OnceLock::from),
-            lost: Arc::default(),
+            lost: OnceLock::new(),
             is_resolving: AtomicBool::new(false),
             state: Mutex::new(AddressState { location: (node, actor), route, local_tells: None, told_targets: vec![] }),
         })
@@ -157,7 +158,7 @@ impl Address {
         let mut route = self.current_route(purpose);
         if let Some(name) = self.name_to_resolve(&route) {
             self.check_lost_tells()?;
-            self.resolve_name(name).await?;
+            Box::pin(self.resolve_name(name)).await?;
             route = self.current_route(purpose);
         }
         self.check_lost_tells()?;
@@ -266,7 +267,7 @@ impl Address {
     }
 
     fn track_tells(&self, told_targets: &mut Vec<Arc<RemoteTarget>>, target: &Arc<RemoteTarget>) {
-        target.report_losses_to(&self.lost);
+        target.report_losses_to(self.lost.get_or_init(Arc::default));
         if self.name.is_some() {
             // Otherwise only the loss of a tell would show that the name needs a new lookup.
             target.watch();
@@ -284,7 +285,7 @@ impl Address {
     }
 
     fn local_batch<'a>(&self, state: &'a mut AddressState, hosted: &HostedActor) -> &'a Arc<TellBatch<LocalTells>> {
-        let flow = || LocalTells { actor: hosted.local.clone(), lost: self.lost.clone() };
+        let flow = || LocalTells { actor: hosted.local.clone(), lost: self.lost.get_or_init(Arc::default).clone() };
         let batch = state.local_tells.get_or_insert_with(|| TellBatch::new(flow()));
         if !Arc::ptr_eq(&batch.flow.actor, &hosted.local) {
             TellBatch::rotate(batch, flow(), || {});
@@ -369,7 +370,7 @@ impl Address {
 
     /// Reports the tells that were lost since the last call.
     pub(crate) fn check_lost_tells(&self) -> Result<(), RemoteError> {
-        let Some((messages, cause)) = self.lost.take() else { return Ok(()) };
+        let Some((messages, cause)) = self.lost.get().and_then(|lost| lost.take()) else { return Ok(()) };
         let reason = match cause {
             NoReply::Stopped | NoReply::NoActor => {
                 "the actor has ended, a handler has panicked, or the actor's node is lost".to_owned()

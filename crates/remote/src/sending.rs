@@ -51,7 +51,7 @@ impl Address {
             {
                 return Err(error);
             }
-            sleep(LOOKUP_RETRY_INTERVAL).await;
+            Box::pin(sleep(LOOKUP_RETRY_INTERVAL)).await;
         }
     }
 
@@ -68,7 +68,7 @@ impl Address {
                     Box::pin(self.confirm(&target)).await?;
                 }
                 if target.is_congested() {
-                    target.wait_until_uncongested().await;
+                    Box::pin(target.wait_until_uncongested()).await;
                 }
                 let permit = target.acquire(self.actors()?).await.ok_or_else(|| self.link_error(&target))?;
                 let send = |payload: &[u8]| self.tell_remote::<M>(&target, payload);
@@ -163,7 +163,7 @@ impl Address {
                 Err(_) => return Err(RemoteError::Deadline { actor: self.label(), deadline }),
             }
             // The message was not sent, so the name's next holder gets it.
-            sleep(LOOKUP_RETRY_INTERVAL).await;
+            Box::pin(sleep(LOOKUP_RETRY_INTERVAL)).await;
         }
     }
 
@@ -182,7 +182,7 @@ impl Address {
                 let receipt = Receipt::new(hosted.local.clone());
                 let Some(request) = message.take() else { return Err(self.stopped_error()) };
                 let (reply_tx, reply_rx) = oneshot::channel();
-                let (return_tx, return_rx) = hosted.status.is_spawned.then(oneshot::channel).unzip();
+                let (return_tx, return_rx) = hosted.is_spawned().then(oneshot::channel).unzip();
                 let channel = ReplyChannel::LocalAsk(receipt, reply_tx);
                 enqueue(&*hosted.addr, &mut Some(Delivered::returnable(request, channel, trace.cloned(), return_tx)));
                 let actors = self.actors()?;
