@@ -15,7 +15,7 @@ _USAGE: Final = """\
 usage: python -m starling [--resume DIR [RESUME_OPTION ...]] (SCRIPT | -m MODULE | -c CODE) [ARGUMENT ...]
        python -m starling (scheduler | worker) [OPTION ...]
        python -m starling --describe-journal DIR
-       python -m starling --doctor
+       python -m starling --doctor [--verbose]
 
 Runs a program as `python` does. In the program and its tasks, `dask.distributed`, `distributed` and `dask_jobqueue`
 are Starling.
@@ -48,10 +48,10 @@ def _run_program() -> None:
     match sys.argv[1:]:
         case ["-h" | "--help", *_]:
             print(_USAGE)
-        case ["--doctor"]:
+        case ["--doctor"] | ["--doctor", "--verbose"]:
             from starling import _doctor
 
-            _doctor.main()
+            _doctor.main(is_verbose="--verbose" in sys.argv)
         case ["-m", module, *arguments]:
             sys.argv[1:] = arguments
             module = "starling.spec" if module == "distributed.cli.dask_spec" else module

@@ -25,9 +25,14 @@ class Finding(NamedTuple):
     text: str
 
 
-def main() -> None:
+def main(is_verbose: bool = False) -> None:
     """Prints the findings, and exits with 1 if one is wrong."""
     findings = list(examine())
+    good_patches = [finding for finding in findings if (finding.verdict, finding.subject) == ("ok", "patch")]
+    if good_patches and not is_verbose:
+        summary = Finding("ok", "patch", f"{len(good_patches)} patches are in order: --verbose lists them")
+        findings[findings.index(good_patches[0])] = summary
+        findings = [finding for finding in findings if finding not in good_patches]
     for finding in findings:
         print(f"{finding.verdict:<7}{finding.subject:<8}{finding.text}")
     sys.exit(any(finding.verdict == "WRONG" for finding in findings))

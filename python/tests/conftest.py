@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from machines import Lab, open_lab
 from nodes import FOLDERS, Nodes
 from shared_cluster import SharedCluster
 from sql_session import Session
@@ -99,3 +100,10 @@ def nodes(program: str, tmp_path: Path) -> Iterator[Nodes]:
     finally:
         for name in list(nodes.processes):
             nodes.kill(name)
+
+
+@pytest.fixture
+def lab(program: str, tmp_path: Path) -> Iterator[Lab]:
+    """A network for machines, which has none yet."""
+    with open_lab(program, tmp_path) as lab:
+        yield lab

@@ -38,6 +38,11 @@ impl ClusterLabel {
         Box::new(labelled.chain(unlabelled).chain(base_paths.into_iter().map(|path| self.labelled_path(&path))))
     }
 
+    /// True unless the directory is reserved for another cluster.
+    pub(super) fn may_own(&self, directory: &Path) -> bool {
+        stored_label(directory).is_none_or(|label| label == self.as_str())
+    }
+
     /// Writes the label into a locked directory, before the cluster stores anything there.
     pub(super) fn write_label(&self, directory: &Path) -> io::Result<()> {
         if stored_label(directory).is_some() {
@@ -57,6 +62,6 @@ fn stored_label(directory: &Path) -> Option<String> {
     std::fs::read_to_string(directory.join(LABEL_FILE)).ok().map(|label| label.trim().to_owned())
 }
 
-pub(super) fn has_state(directory: &Path) -> bool {
+pub(crate) fn has_state(directory: &Path) -> bool {
     directory.join(super::QUORUM_DIRECTORY).exists()
 }

@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use starling_core::ids::{NodeId, Term};
+use starling_link::MemberStatus;
 use starling_runtime::mesh::identity::Keypair;
 use starling_runtime::mesh::node_of;
 use starling_runtime::whole_file;
@@ -27,11 +28,15 @@ pub(crate) struct RunningCluster {
     pub(crate) learners: Vec<NodeId>,
     /// Unknown while a restarted cluster waits for its voters.
     pub(crate) term: Option<Term>,
+    /// The members of the mesh.
+    pub(crate) members: Vec<NodeId>,
+    /// The voters that do not answer. One that has just been killed is still a member.
+    pub(crate) away: Vec<MemberStatus>,
 }
 
 impl RunningCluster {
     /// True if the directory holds this cluster's state.
-    fn owns(&self, directory: &Path) -> bool {
+    pub(crate) fn owns(&self, directory: &Path) -> bool {
         // Nodes of two clusters that have met remember each other as peers.
         if stored_bootstrap_time(directory).zip(self.term).is_some_and(|(stored, term)| stored != bootstrap_time(term))
         {
@@ -104,7 +109,7 @@ fn stored_bootstrap_time(directory: &Path) -> Option<u64> {
     std::fs::read_to_string(directory.join(BOOTSTRAP_TIME_FILE)).ok()?.trim().parse().ok()
 }
 
-fn stored_node(directory: &Path) -> Option<NodeId> {
+pub(super) fn stored_node(directory: &Path) -> Option<NodeId> {
     let keypair = Keypair::from_protobuf_encoding(&std::fs::read(directory.join(IDENTITY_FILE)).ok()?).ok()?;
     node_of(&keypair.public().to_peer_id())
 }

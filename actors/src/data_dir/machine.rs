@@ -84,7 +84,7 @@ pub(crate) fn claim_for_machine(directory: &Path, machine: Option<&str>) -> bool
 }
 
 /// The machine that owns the directory, if it is known.
-fn owner(directory: &Path) -> Option<String> {
+pub(super) fn owner(directory: &Path) -> Option<String> {
     std::fs::read_to_string(directory.join(OWNER_FILE)).ok().map(|name| name.trim().to_owned())
 }
 

@@ -1,12 +1,14 @@
 //! The data directory, which persists a node's identity, its Raft log, its `peers` and actors' snapshots across
 //! restarts. This module imports nothing else from the crate.
 
+pub(crate) mod addresses;
 mod cluster;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
 pub(crate) mod joining;
 mod machine;
 pub(crate) mod peers;
+pub(crate) mod stored;
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
@@ -18,7 +20,8 @@ use starling_runtime::mesh::identity::Keypair;
 use starling_runtime::whole_file;
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::cluster::ClusterLabel;
+use self::addresses::RecordedAddresses;
+pub(crate) use self::cluster::{ClusterLabel, has_state};
 use self::joining::RunningCluster;
 
 /// The location of a node's data directory.
@@ -47,9 +50,24 @@ impl DataDir {
         }
     }
 
-    /// True if a node with this default directory might resume stored state.
-    pub(crate) fn has_state_for(&self, label: &ClusterLabel) -> bool {
-        self.candidates(Some(label), None).iter().any(|path| cluster::has_state(path))
+    pub(crate) fn path(&self) -> &Path {
+        let (DataDir::At(path) | DataDir::FirstFree(path)) = self;
+        path
+    }
+
+    fn name(&self) -> Option<String> {
+        Some(self.path().file_name()?.to_string_lossy().into_owned())
+    }
+
+    /// What a claimed directory has recorded, for the node to update. `default` is set unless the user has chosen it.
+    pub(crate) fn addresses_in(directory: &Path, default: Option<&DataDir>) -> RecordedAddresses {
+        // The addresses of a worker's former cluster say nothing about the vote that it may get.
+        let mut recorded =
+            if has_state(directory) { RecordedAddresses::read(directory) } else { RecordedAddresses::default() };
+        if let Some(default) = default {
+            recorded.default_name = default.name();
+        }
+        recorded
     }
 
     /// The directories that may be used, the preferred one first. Only a default directory has a `label`.
@@ -77,6 +95,9 @@ const LOCK_FILE: &str = "lock";
 pub(crate) const QUORUM_DIRECTORY: &str = "quorum";
 /// The name of the file with the node's key pair.
 const IDENTITY_FILE: &str = "identity";
+/// The name and the size of the file that tests for free space. The first files of a quorum take less.
+const SPACE_TEST_FILE: &str = "space-test";
+const SPACE_TEST_BYTES: usize = 64 * 1024;
 
 /// A directory that no other node can use before this value is dropped.
 #[derive(Debug)]
@@ -95,6 +116,15 @@ impl ClaimedDirectory {
         if let Err(error) = cluster.write_label(&self.path).and_then(|()| self.lock.set_modified(SystemTime::now())) {
             tracing::warn!(directory = %self.path.display(), %error, "another cluster may resume this data directory");
         }
+        // A node with another `--listen` adopts only a directory that names its host.
+        machine::claim_for_machine(&self.path, machine::name().as_deref());
+    }
+
+    /// Fails if the disk or the quota has no room for the files of a quorum.
+    pub(crate) fn check_space(&self) -> Result<(), DataError> {
+        let path = self.path.join(SPACE_TEST_FILE);
+        let written = whole_file::write_private(&path, &vec![1; SPACE_TEST_BYTES]);
+        written.and_then(|()| std::fs::remove_file(&path)).map_err(|source| DataError::Io { path, source })
     }
 }
 

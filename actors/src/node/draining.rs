@@ -32,6 +32,8 @@ const CHECKED_TASKS_MAX: usize = 1_024;
 pub(crate) enum DrainCommand {
     /// Starts no further task, and requests retirement.
     RequestRetirement { keep_alive: KeepAlive, activity: oneshot::Sender<Activity> },
+    /// Starts no further task, because the whole cluster ends. A suspended task counts as stalled.
+    Finish { activity: oneshot::Sender<Activity> },
     /// Stops draining: the worker leaves as soon as the scheduler allows it.
     Stop,
 }

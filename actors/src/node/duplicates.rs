@@ -37,7 +37,7 @@ pub(super) async fn check_join_addresses(claimed: &ClaimedDirectory, config: &No
     try_join_all(config.join.iter().map(Multiaddr::to_string).map(check)).await.map(drop)
 }
 
-/// Stops the node's quorum once its mesh is refused, so that the copy of a single voter does not go on alone.
+/// Stops the node's quorum once it is refused, so that the copy of a single voter does not go on alone.
 pub(super) async fn stop_when_refused(
     refused: impl Future<Output = MeshError>,
     quorum: Option<Quorum>,

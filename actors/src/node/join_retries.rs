@@ -21,13 +21,18 @@ pub(super) struct JoinRetries {
 }
 
 impl JoinRetries {
-    pub(super) fn new(death_timeout: Option<Duration>) -> JoinRetries {
-        JoinRetries { started: Instant::now(), death_timeout }
+    pub(super) fn new(started: Instant, death_timeout: Option<Duration>) -> JoinRetries {
+        JoinRetries { started, death_timeout }
     }
 
     /// The rest of the death timeout.
     pub(super) fn time_left(self) -> Duration {
         self.death_timeout.unwrap_or_default().saturating_sub(self.started.elapsed())
+    }
+
+    /// This time limit, or the rest of the death timeout if that is shorter.
+    pub(super) fn at_most(self, time_limit: Duration) -> Duration {
+        if self.death_timeout.is_some() { self.time_left().min(time_limit) } else { time_limit }
     }
 
     /// Retries until success, a permanent error or the timeout. The first attempt is never interrupted.

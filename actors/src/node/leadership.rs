@@ -67,7 +67,7 @@ impl Leadership {
         let mut previous = View::default();
         loop {
             let view = views.borrow_and_update().clone();
-            log_changes(&previous, &view);
+            log_changes(&previous, &view, &self.quorum_member);
             if previous.voters != view.voters {
                 self.quorum_member.report_candidates();
             }
@@ -104,7 +104,7 @@ impl Leadership {
 
     fn end_term(&self) {
         if self.term.send_replace(None).is_some() {
-            tracing::warn!("this node is no longer the leader");
+            tracing::info!("this node is no longer the leader");
             self.inboxes.scheduler.push(scheduler_actor::SchedulerInput::EndTerm);
             self.inboxes.coordination.push(coordination_actor::CoordinationInput::EndTerm);
             self.inboxes.directory.push(directory_actor::DirectoryInput::EndTerm);
@@ -221,11 +221,16 @@ fn start_recording(record: &RecordConfig, header: &Header) -> Option<Recording> 
     }
 }
 
-fn log_changes(previous: &View, current: &View) {
+fn log_changes(previous: &View, current: &View, member: &QuorumMember) {
     if previous.problem != current.problem
+        && !member.is_leaving()
         && let Some(problem) = &current.problem
     {
-        tracing::warn!(problem, "the quorum has a problem");
+        if current.lacks_only_leader() && !member.has_lost_voter() {
+            tracing::info!(problem, "the quorum has no leader");
+        } else {
+            tracing::warn!(problem, "the quorum has a problem");
+        }
     }
     if previous.voters != current.voters {
         let voters: Vec<String> = current.voters.iter().map(ToString::to_string).collect();

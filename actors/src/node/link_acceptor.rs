@@ -1,14 +1,17 @@
 //! Handles the events of the mesh, and serves the links that other nodes open.
 
-use std::sync::{Arc, Weak};
+use std::cmp::Reverse;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use starling_client::{NodeClient, PythonHandler, SecretRef};
 use starling_core::directory::LISTED_MAX;
+use starling_core::ids::{JobId, TaskId};
 use starling_remote::Actors;
+use starling_runtime::inbox::Inbox;
 use starling_runtime::mesh::{Budget, DownReason, Link, LogLimit, Mesh, MeshEvent, Offence, Role};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::leadership::LeaderInboxes;
 use super::profiler::Profiler;
@@ -16,15 +19,21 @@ use super::quorum_member::QuorumMember;
 use super::registry_actor::{self, Locator};
 use super::snapshots::SnapshotServer;
 use super::vitals::VitalsServer;
-use super::{coordination_actor, directory_actor, mesh_transport, scheduler_actor};
+use super::worker_actor::WorkerInput;
+use super::{coordination_actor, directory_actor, mesh_transport, retirement, scheduler_actor};
 use starling_link::background::spawn;
-use starling_link::{Hello, Leaders, LinkRefusal, NodeLog, Welcome, encode_one, member_may_lead, question};
+use starling_link::{
+    Hello, Leaders, LinkRefusal, NodeLog, Welcome, encode_one, member_may_lead, printed_address, question,
+};
 
 /// The maximum size of a link's first message. A worker's hello lists its tasks; this fits tens of thousands.
 const HELLO_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The rate-limit cost of a profile, in requests.
 const PROFILE_COST: usize = 40;
+
+/// The largest number of running tasks in an answer.
+const RUNNING_TASKS_MAX: usize = 16;
 
 /// The handles that a node needs to serve incoming links.
 #[derive(Clone)]
@@ -43,6 +52,10 @@ pub(crate) struct LinkAcceptor {
     pub(crate) name: String,
     pub(crate) vitals: VitalsServer,
     pub(crate) node_client: Weak<NodeClient>,
+    /// Set when the worker starts.
+    pub(crate) worker: Arc<OnceLock<Inbox<WorkerInput>>>,
+    /// Notified when the whole cluster is retired.
+    pub(crate) retirement_requested: Arc<Notify>,
 }
 
 impl LinkAcceptor {
@@ -113,9 +126,28 @@ impl LinkAcceptor {
                 let restored = async { directory_actor::restore(&inboxes?.directory, name).await };
                 return question::answer(link, restored).await;
             }
+            (Ok(Hello::ReleaseVotes { nodes }), _) => {
+                let release = retirement::release_votes(&self.mesh, self.quorum_member.as_ref(), nodes);
+                return question::answer(link, release).await;
+            }
+            (Ok(Hello::AllowVotes { nodes }), _) => {
+                self.quorum_member.inspect(|member| member.quorum.allow_votes(&nodes));
+                return question::answer(link, async {}).await;
+            }
+            (Ok(Hello::Retire), _) => {
+                self.retirement_requested.notify_one();
+                // The link closes with the mesh.
+                return question::answer(link, std::future::pending::<()>()).await;
+            }
+            (Ok(Hello::DefaultRoutes), _) => {
+                return question::answer(link, async { printed_address::default_route_ips() }).await;
+            }
+            (Ok(Hello::RunningTasks { job }), _) => {
+                return question::answer(link, longest_running(self.worker.get(), job)).await;
+            }
             (Ok(Hello::ActorMetrics), _) => {
                 let mut metrics = self.actors.metrics();
-                metrics.sort_by_key(|actor| std::cmp::Reverse(actor.mailbox_depth));
+                metrics.sort_by_key(|actor| Reverse(actor.mailbox_depth));
                 metrics.truncate(LISTED_MAX);
                 return question::answer(link, async { metrics }).await;
             }
@@ -222,6 +254,17 @@ impl LinkAcceptor {
             let _ = link.tx.send(frame).await;
         }
     }
+}
+
+/// The answer to [`Hello::RunningTasks`].
+async fn longest_running(worker: Option<&Inbox<WorkerInput>>, job: JobId) -> Vec<(TaskId, u64)> {
+    let Some(worker) = worker else { return Vec::new() };
+    let (answer, answer_rx) = oneshot::channel();
+    worker.push(WorkerInput::RunningTimes(answer));
+    let mut times = answer_rx.await.unwrap_or_default();
+    times.retain(|(task, _)| task.job == job);
+    times.sort_by_key(|(_, time)| Reverse(*time));
+    times.into_iter().take(RUNNING_TASKS_MAX).map(|(task, time)| (task, time.as_micros() as u64)).collect()
 }
 
 /// Decodes the first frame of a link and drops it, since the link may last long.

@@ -15,6 +15,7 @@ use starling_runtime::mesh::{Member, Mesh, Multiaddr, Role};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::lost_peers;
 use super::mesh_transport::MeshTransport;
 use super::readiness::{self, NotReady, UnsafeToStop};
 use crate::data_dir::QUORUM_DIRECTORY;
@@ -26,7 +27,7 @@ use starling_link::background::spawn;
 /// The maximum number of candidates reported to the quorum.
 const CANDIDATES_MAX: usize = 16;
 /// The longest time that a starting node waits for a leader.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest time that a leaving voter waits for a learner to catch up, with and without entities to copy.
 const TABLE_HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -101,6 +102,7 @@ impl QuorumMember {
         may_bootstrap: bool,
         leaders: &Leaders,
         mut local_term: watch::Receiver<Option<Term>>,
+        time_limit: Duration,
     ) -> Result<(), QuorumError> {
         let other_members = self.mesh.members().into_iter().filter(|member| member.node != self.mesh.node());
         let has_other_candidates =
@@ -117,7 +119,7 @@ impl QuorumMember {
                 () = leaders.later_than(Term::default()) => {}
             }
         };
-        if timeout(LEADER_TIMEOUT, has_leader).await.is_err() {
+        if timeout(time_limit, has_leader).await.is_err() {
             let may_start_anew = !self.quorum.is_new() && !self.quorum.view().borrow().has_table;
             let alternative = if may_start_anew { ", or give another --data-dir for a new cluster" } else { "" };
             tracing::warn!("nobody leads yet: start more of the cluster's voters{alternative}");
@@ -149,6 +151,17 @@ impl QuorumMember {
         let is_pinned = |node| self.mesh.member(node).is_some_and(|member| member.info.role == Role::Scheduler);
         let is_up = |other| self.mesh.member(other).is_some();
         readiness::check_safe_to_stop(&view, node, is_up, |other| is_pinned(other) || !is_pinned(node))
+    }
+
+    /// True once the node has begun to stop its quorum.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.has_handed_over.load(Ordering::Relaxed)
+    }
+
+    /// True if a voter is down that has not stopped cleanly.
+    pub(crate) fn has_lost_voter(&self) -> bool {
+        let voters = self.quorum.view().borrow().voters.clone();
+        voters.into_iter().any(|voter| lost_peers::has_failed(&self.mesh, voter))
     }
 
     /// Hands this node's vote to a learner, or says what is at risk. Only the first call has an effect.

@@ -26,6 +26,7 @@ use tokio::sync::oneshot;
 use super::actor_host::NodeActor;
 use super::failure_bursts::FailureBursts;
 use super::leader_term::{CommitError, LeaderTerm};
+use super::lost_peers;
 use super::serving;
 use super::spans::SchedulerSpans;
 use crate::node_config::NTHREADS_MAX;
@@ -251,11 +252,22 @@ impl SchedulerActor {
 
     fn remove_worker(&mut self, worker: WorkerId, reason: &'static str, is_silent: bool) {
         if let Some(link) = self.workers.remove(&worker) {
-            tracing::warn!(worker = worker.number(), node = %link.node, reason, "worker lost");
+            self.log_lost_worker(worker, link.node, reason);
             link.outbox.close();
             let blames_tasks = !self.bursts.continues_burst(Instant::now(), is_silent);
             self.event(Input::WorkerLost { worker, blames_tasks });
         }
+    }
+
+    fn log_lost_worker(&self, worker: WorkerId, node: NodeId, reason: &'static str) {
+        let Some(mesh) = self.leader_state.as_ref().map(|leader_state| leader_state.mesh.clone()) else { return };
+        self.runtime.spawn(async move {
+            if lost_peers::turns_out_failed(&mesh, node).await {
+                tracing::warn!(worker = worker.number(), %node, reason, "worker lost");
+            } else {
+                tracing::info!(worker = worker.number(), %node, reason, "worker lost");
+            }
+        });
     }
 
     fn remove_client(&mut self, client: ClientId) {
@@ -317,7 +329,7 @@ impl SchedulerActor {
         if let Some(leader_state) =
             self.leader_state.as_ref().filter(|_| !self.workers.is_empty() || !self.clients.is_empty())
         {
-            tracing::warn!(
+            tracing::info!(
                 term = leader_state.term.id.number(),
                 "this node may have lost its quorum: it closes all links"
             );

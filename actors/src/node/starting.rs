@@ -20,11 +20,12 @@ use starling_runtime::store::Store;
 use starling_runtime::task::Tasks;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::actor_host::ActorHost;
 use super::actor_thread::ActorThreads;
 use super::coordination_actor::CoordinationActor;
+use super::default_directory::Claim;
 use super::departure::{DRAIN_TIMEOUT, Departure};
 use super::directory_actor::DirectoryActor;
 use super::execution_counters::ExecutionCounters;
@@ -33,7 +34,7 @@ use super::leader_health::LeaderHealth;
 use super::leadership::{LeaderInboxes, Leadership};
 use super::link_acceptor::LinkAcceptor;
 use super::profiler::Profiler;
-use super::quorum_member::QuorumMember;
+use super::quorum_member::{LEADER_TIMEOUT, QuorumMember};
 use super::registry_actor::{Locations, Locator, RegistryActor};
 use super::scheduler_actor::SchedulerActor;
 use super::served_store::ServedStore;
@@ -43,8 +44,13 @@ use super::ticket_expiry::watch_ticket_validity;
 use super::vitals::VitalsServer;
 use super::worker_actor::WorkerActor;
 use super::worker_loop::{RegisteredLink, WorkerLoop};
-use super::{Node, NodeParts, RetirementHandle, default_directory, duplicates, founding, limits, worker_actor};
-use crate::data_dir::{ClaimedDirectory, peers};
+use super::{
+    Node, NodeParts, RetirementHandle, default_directory, duplicates, founding, limits, missing_voters, retirement,
+    worker_actor,
+};
+use crate::data_dir::addresses::RecordedAddresses;
+use crate::data_dir::stored::StoredDirectory;
+use crate::data_dir::{ClaimedDirectory, DataDir, peers};
 use crate::node_config::{MeshOptions, NTHREADS_MAX, NodeConfig, NodeRole, Stopped, is_loopback};
 use starling_client::NodeClient;
 use starling_client::NodeError;
@@ -80,6 +86,7 @@ impl Node {
         if (config.role == NodeRole::Worker || options.bootstraps_together) && config.join.is_empty() {
             return Err(NodeError::NoJoin);
         }
+        let started_at = Instant::now();
         limits::raise_open_files();
         starling_runtime::os::signals::survive_file_size_limit();
         let store = match &options.shared_limit {
@@ -87,30 +94,58 @@ impl Node {
             Some((limit, _)) => limit.new_store(),
             None => Store::start(&config.memory)?,
         };
-        let claimed = match config.data_dir.as_ref().filter(|_| config.role.may_lead()) {
+        let claim = match config.data_dir.as_ref().filter(|_| config.role.may_lead()) {
             Some(directory) => Some(Box::pin(default_directory::claim(directory, &config, &options)).await?),
             None => None,
         };
+        let is_voter = matches!(claim, Some(Claim::Voter(_)));
+        let resumes_vote = is_voter && config.role == NodeRole::Joining;
+        let claimed = match claim {
+            Some(Claim::Voter(claimed) | Claim::Other(claimed)) => Some(claimed),
+            Some(Claim::Unwritable) => {
+                (config.role, config.data_dir) = (NodeRole::Worker, None);
+                None
+            }
+            None => None,
+        };
+        if resumes_vote {
+            config.role = NodeRole::Auto;
+        }
         if let Some(claimed) = &claimed {
             Box::pin(duplicates::check_join_addresses(claimed, &config)).await?;
         }
-        let mesh_config = MeshConfig {
-            keypair: claimed.as_ref().map(|claimed| claimed.keypair.clone()),
-            listen: config.listen.clone(),
-            secret: config.secret.clone(),
-            member: member_info(&config),
-            limits: options.limits.clone(),
-        };
         let served_store = ServedStore::new(store.clone());
-        let (mesh, events) = Mesh::start(mesh_config, served_store.clone()).await?;
+        let start_mesh = |listen| {
+            let mesh_config = MeshConfig {
+                keypair: claimed.as_ref().map(|claimed| claimed.keypair.clone()),
+                listen,
+                secret: config.secret.clone(),
+                member: member_info(&config),
+                limits: options.limits.clone(),
+            };
+            Mesh::start(mesh_config, served_store.clone())
+        };
+        let listen = match &claimed {
+            Some(claimed) if is_voter => RecordedAddresses::read(&claimed.path).restore_ports(&config.listen),
+            _ => config.listen.clone(),
+        };
+        let (mesh, events) = match start_mesh(listen.clone()).await {
+            Err(MeshError::PortInUse { addr } | MeshError::Listen { addr, .. }) if listen != config.listen => {
+                tracing::info!(%addr, "the port of this node's last run is not free, so it takes another");
+                start_mesh(config.listen.clone()).await?
+            }
+            started => started?,
+        };
         if is_open_by_accident(&config, &options) {
             tracing::warn!(
                 "this node listens beyond loopback without a secret, so anybody who can reach it may run its tasks and \
                  call its actors: set `NodeConfig::secret`, or `MeshOptions::insecure` if that is intended"
             );
         }
-        let startup =
-            async { Startup::new(config, options, mesh.clone(), store, claimed)?.run(events, &served_store).await };
+        let startup = async {
+            let startup = Startup::new(config, options, mesh.clone(), store, claimed, started_at)?;
+            Startup { resumes_vote, ..startup }.run(events, &served_store).await
+        };
         let started = tokio::select! {
             biased;
             error = mesh.refused_as_duplicate() => Err(error.into()),
@@ -137,6 +172,12 @@ struct Startup {
     claimed: Option<ClaimedDirectory>,
     profiler: Arc<Profiler>,
     counters: Arc<ExecutionCounters>,
+    /// What the data directory is to record, if there is one.
+    addresses: Option<RecordedAddresses>,
+    /// True if a node without a role has found its vote, so that it waits for its peers.
+    resumes_vote: bool,
+    worker_inbox: Arc<OnceLock<Inbox<worker_actor::WorkerInput>>>,
+    retirement_requested: Arc<Notify>,
     /// True if the data directory lists peers from an earlier run.
     had_peers: bool,
     /// The address through which the node has joined the mesh, once it has.
@@ -161,8 +202,11 @@ impl Startup {
         mesh: Mesh,
         store: Arc<Store>,
         claimed: Option<ClaimedDirectory>,
+        started_at: Instant,
     ) -> Result<Startup, NodeError> {
-        let retries = JoinRetries::new(options.death_timeout);
+        let retries = JoinRetries::new(started_at, options.death_timeout);
+        let default = config.data_dir.as_ref().filter(|_| options.cluster.is_some());
+        let addresses = claimed.as_ref().map(|claimed| DataDir::addresses_in(&claimed.path, default));
         if let Some(claimed) = &claimed {
             mesh.keep_access_in(claimed.path.join(ACCESS_FILE))?;
         }
@@ -186,6 +230,10 @@ impl Startup {
             store,
             claimed,
             counters: Arc::default(),
+            addresses,
+            resumes_vote: false,
+            worker_inbox: Arc::default(),
+            retirement_requested: Arc::default(),
             had_peers: false,
             joined: None,
             quorum_member: None,
@@ -200,9 +248,12 @@ impl Startup {
     /// Runs the remaining steps in order.
     async fn run(mut self, events: mpsc::Receiver<MeshEvent>, served_store: &ServedStore) -> Result<Node, NodeError> {
         let saved_peers = self.dial_saved_peers();
-        if self.config.role == NodeRole::Joining {
-            self.join_and_choose_role().await?;
+        if self.resumes_vote {
+            self.join_if_anybody_answers().await?;
+        } else if self.config.role == NodeRole::Joining {
+            self.join_and_choose_role(&saved_peers).await?;
         }
+        self.record_addresses();
         if self.config.role.may_lead() {
             self.start_quorum(saved_peers).await?;
         }
@@ -240,13 +291,15 @@ impl Startup {
         });
         // This comes before joining, because other nodes may open links immediately.
         self.accept_links(events, &node_client, &snapshots);
-        let founding = self.start_founding();
+        let founding = self.start_founding(&stop);
         self.join_cluster().await?;
         let (registration_task, retirement) = if self.config.role.runs_tasks() {
             let (worker, retirement) = self.start_worker(&node_client, served_store, &departure)?;
             let first_link = self.register_worker(&worker).await?;
             (Some(spawn(worker.run(first_link, stop.clone()))), Some(retirement))
         } else {
+            let (requested, before_leaving) = (self.retirement_requested.clone(), self.before_leaving(&departure)());
+            self.tasks.push(spawn(retirement::retire_node(requested, before_leaving, self.mesh.clone(), stop.clone())));
             (None, None)
         };
         if self.config.role != NodeRole::Scheduler {
@@ -300,14 +353,43 @@ impl Startup {
         self.retries.run(|| join(&self.mesh, &self.config.join, self.had_peers)).await
     }
 
-    /// Resolves the role `Joining`: to `Worker` if the mesh has a dedicated scheduler, and otherwise to `Auto`.
-    async fn join_and_choose_role(&mut self) -> Result<(), NodeError> {
+    /// For a voter, whose peers may start later. The mesh goes on dialling the addresses.
+    async fn join_if_anybody_answers(&mut self) -> Result<(), NodeError> {
+        for addr in &self.config.join {
+            self.mesh.join_later(addr).await?;
+        }
+        match timeout(self.retries.at_most(PEERS_TIMEOUT), join_any(&self.mesh, &self.config.join)).await {
+            Ok(Ok(joined)) => self.joined = joined,
+            Ok(Err(error @ (MeshError::Refused { .. } | MeshError::Duplicate { .. }))) => return Err(error.into()),
+            Ok(Err(_)) | Err(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Records the node's ports in its data directory, and its join addresses once one of them has answered.
+    fn record_addresses(&mut self) {
+        let (Some(addresses), Some(claimed)) = (&mut self.addresses, &self.claimed) else { return };
+        addresses.set_ports(&self.mesh.listen_addrs());
+        if self.joined.as_ref().is_some_and(|joined| self.config.join.contains(joined)) {
+            addresses.add_joined(&self.config.join);
+        }
+        if let Err(error) = addresses.write(&claimed.path) {
+            tracing::warn!(%error, "this node's addresses could not be written to the data directory");
+        }
+    }
+
+    /// Resolves the role `Joining`: to `Worker` if the mesh has a dedicated scheduler, and otherwise to `Auto`. A voter
+    /// that meets its cluster at a new address stays a voter.
+    async fn join_and_choose_role(&mut self, saved_peers: &[Member]) -> Result<(), NodeError> {
         self.joined = self.join_with_retries().await?;
         // The role depends on the nodes that can lead, which may be restarting.
         let may_lead = |member: &Member| matches!(member.info.role, Role::Scheduler | Role::Auto);
         drop(timeout(self.retries.time_left(), self.mesh.met(may_lead)).await);
         let is_pinned = self.mesh.members().iter().any(|member| member.info.role == Role::Scheduler);
-        self.config.role = if is_pinned { NodeRole::Worker } else { NodeRole::Auto };
+        let is_back = saved_peers.iter().any(|peer| may_lead(peer) && self.mesh.member(peer.node).is_some());
+        let stored = self.claimed.as_ref().and_then(|claimed| StoredDirectory::at(&claimed.path));
+        let keeps_vote = || is_back && stored.is_some_and(|stored| stored.has_vote());
+        self.config.role = if is_pinned && !keeps_vote() { NodeRole::Worker } else { NodeRole::Auto };
         self.mesh.introduce(member_info(&self.config)).await?;
         Ok(())
     }
@@ -386,16 +468,23 @@ impl Startup {
             name: self.config.name.clone(),
             vitals: VitalsServer::new(&self.config, &self.mesh, &self.store, &self.counters),
             node_client: Arc::downgrade(node_client),
+            worker: self.worker_inbox.clone(),
+            retirement_requested: self.retirement_requested.clone(),
         };
         self.tasks.push(spawn(acceptor.watch(events)));
         let actors = self.actors.clone();
         self.tasks.push(spawn(async move { actors.look_after().await }));
     }
 
-    /// Starts the tasks of [`founding`], on a node that can lead. They end with the set.
-    fn start_founding(&self) -> JoinSet<()> {
+    /// Starts the tasks of [`founding`] and [`missing_voters`], on a node that can lead. They end with the set.
+    fn start_founding(&self, stop: &watch::Sender<Option<Stopped>>) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
         let Some(member) = &self.quorum_member else { return tasks };
+        tasks.spawn(missing_voters::report(self.mesh.clone(), member.clone()));
+        if self.resumes_vote && self.joined.is_none() {
+            let refused = missing_voters::wait_for_refusal(self.mesh.clone(), member.clone(), self.config.join.clone());
+            tasks.spawn(duplicates::stop_when_refused(refused, Some(member.quorum.clone()), stop.clone()));
+        }
         if self.options.bootstraps_together {
             tasks.spawn(founding::bootstrap_together(
                 self.mesh.clone(),
@@ -423,7 +512,7 @@ impl Startup {
 
     /// Joins the mesh, unless the node already has. A node that can lead then bootstraps a cluster or awaits a leader.
     async fn join_cluster(&mut self) -> Result<(), NodeError> {
-        if self.joined.is_none() {
+        if self.joined.is_none() && !self.resumes_vote {
             let needs_others = |member: &QuorumMember| member.quorum.is_new() && !self.options.bootstraps_together;
             self.joined = if self.quorum_member.as_ref().is_none_or(needs_others) {
                 self.join_with_retries().await?
@@ -434,15 +523,17 @@ impl Startup {
                     None
                 })
             };
+            self.record_addresses();
         }
         if let Some((member, inboxes)) = self.quorum_member.as_ref().zip(self.inboxes.take()) {
             member
                 .bootstrap_or_await_leader(
                     self.config.role,
                     self.joined.is_none(),
-                    !self.had_peers && !self.options.bootstraps_together,
+                    !self.had_peers && !self.options.bootstraps_together && !self.resumes_vote,
                     &self.leaders,
                     inboxes.term,
+                    if self.resumes_vote { self.retries.at_most(LEADER_TIMEOUT) } else { LEADER_TIMEOUT },
                 )
                 .await?;
         }
@@ -459,6 +550,9 @@ impl Startup {
         let retired: Arc<Notify> = Arc::default();
         let inbox = spawn_worker(self, node_client, retired.clone())?;
         served_store.set_worker(inbox.clone());
+        self.worker_inbox.get_or_init(|| inbox.clone());
+        let requested = self.retirement_requested.clone();
+        self.tasks.push(spawn(retirement::retire_worker(requested, inbox.clone(), retired.clone())));
         let (registered, is_registered) = watch::channel(false);
         let retirement = RetirementHandle { inbox: inbox.clone(), is_registered };
         self.tasks.push(spawn(memory::watch(self.store.clone(), self.config.memory.counts_process, {
@@ -499,6 +593,9 @@ impl Startup {
     /// Registers the worker for the first time. `None` if a node that can lead has found no scheduler that
     /// accepts it yet.
     async fn register_worker(&self, worker: &WorkerLoop) -> Result<Option<RegisteredLink>, NodeError> {
+        if self.resumes_vote && self.leaders.known().is_none() {
+            return Ok(None);
+        }
         let register = || async {
             // Cancelling and repeating a request only adds to the load of an overloaded scheduler.
             match worker.register(self.retries.time_left().clamp(SCHEDULER_TIMEOUT, SCHEDULER_TIMEOUT_MAX)).await {

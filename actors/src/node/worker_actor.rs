@@ -24,7 +24,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use super::actor_host::NodeActor;
-use super::draining::{DrainCommand, DrainState};
+use super::draining::{Activity, DrainCommand, DrainState};
 use super::registry_actor::{self, Locator};
 use super::spans::WorkerSpans;
 use starling_link::background::spawn_on;
@@ -63,6 +63,8 @@ pub(crate) enum WorkerInput {
     SchedulerLost,
     /// The worker is to leave after its running tasks.
     Drain(DrainCommand),
+    /// Asks for the running tasks, each with the time since its start.
+    RunningTimes(tokio::sync::oneshot::Sender<Vec<(TaskId, Duration)>>),
     /// The batching delay has expired.
     Flush,
 }
@@ -183,14 +185,20 @@ impl WorkerActor {
     }
 
     fn drain(&mut self, command: DrainCommand) {
-        let DrainCommand::RequestRetirement { keep_alive, activity } = command else {
-            return self.draining.keep_alive = None;
-        };
-        self.draining.keep_alive = Some(keep_alive);
-        self.machine.drain(&mut self.effects);
-        self.event(Event::LeaveWanted);
-        // An error means that nobody waits any longer.
-        let _ = activity.send(self.draining.activity(&self.machine));
+        // An error of a sender means that nobody waits any longer.
+        match command {
+            DrainCommand::RequestRetirement { keep_alive, activity } => {
+                self.draining.keep_alive = Some(keep_alive);
+                self.machine.drain(&mut self.effects);
+                self.event(Event::LeaveWanted);
+                let _ = activity.send(self.draining.activity(&self.machine));
+            }
+            DrainCommand::Finish { activity } => {
+                self.machine.drain(&mut self.effects);
+                let _ = activity.send(if self.machine.is_busy() { Activity::Running } else { Activity::Stalled });
+            }
+            DrainCommand::Stop => self.draining.keep_alive = None,
+        }
     }
 
     /// The timestamp for a batch of events. Reading the clock costs as much as handling a small event.
@@ -453,6 +461,7 @@ impl NodeActor for WorkerActor {
                 let _ = answer.send(self.machine.holds_try(task, attempt));
             }
             WorkerInput::Drain(command) => self.drain(command),
+            WorkerInput::RunningTimes(answer) => drop(answer.send(self.executor.running_times())),
             WorkerInput::Flush => (self.is_flush_due, self.is_urgent) = (false, true),
             WorkerInput::SchedulerLost => {
                 self.perform();

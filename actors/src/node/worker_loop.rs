@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use starling_core::ids::Term;
+use starling_core::ids::{NodeId, Term};
 use starling_core::protocol::V15;
 use starling_core::wire::WorkerInfo;
 use starling_runtime::inbox::Inbox;
@@ -14,12 +14,12 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
 use super::ticket_expiry::is_refusal_permanent;
-use super::{cluster_identity, worker_actor};
+use super::{cluster_identity, lost_peers, worker_actor};
 use crate::node_config::{JoinedByFile, Stopped};
 use starling_client::{NodeClient, NodeError, RegistrationListener};
+use starling_link::background::spawn;
 use starling_link::{
-    Decoding, Encoding, Hello, Leaders, LinkRefusal, MessageReceiver, Outbox, Welcome, join_any, kinds_to_compare,
-    next_messages,
+    Decoding, Encoding, Hello, Leaders, LinkRefusal, MessageReceiver, Outbox, Welcome, kinds_to_compare, next_messages,
 };
 
 /// The timeout of one search for a scheduler, after the previous one was lost.
@@ -41,6 +41,13 @@ const SHORT_LINK_DURATION: Duration = Duration::from_secs(1);
 /// The backoff for an operation whose first attempt was at `since`.
 fn backoff(since: Instant) -> Duration {
     since.elapsed().div_f64(4.0).clamp(BACKOFF_MIN, BACKOFF_MAX)
+}
+
+async fn log_closed_link(mesh: Mesh, scheduler: NodeId) {
+    tracing::info!("the link to the scheduler is closed");
+    if lost_peers::turns_out_failed(&mesh, scheduler).await {
+        tracing::warn!(node = %scheduler, "the scheduler's node is down");
+    }
 }
 
 /// Keeps a worker registered at the current leader.
@@ -165,13 +172,13 @@ impl WorkerLoop {
     /// Registers at the next scheduler that is found and accepts the worker.
     async fn reregister(&self) -> RegisteredLink {
         let since = Instant::now();
-        let mut search_timeout = SEARCH_TIMEOUT;
+        let (mut search_timeout, mut reported) = (SEARCH_TIMEOUT, None);
         loop {
             let known = self.leaders.known().map(|(term, _)| term).unwrap_or_default();
             let outcome = self.register(search_timeout).await;
             let has_timed_out = matches!(outcome, Err(NodeError::Mesh(MeshError::Timeout { .. })));
             search_timeout = if has_timed_out { SEARCH_TIMEOUT_OVERLOADED } else { SEARCH_TIMEOUT };
-            match outcome {
+            let problem = match outcome {
                 Ok(Some(registered)) => return registered,
                 Err(NodeError::Refused(LinkRefusal::TasksDiffer { only_worker, only_scheduler })) => {
                     tracing::warn!(
@@ -183,8 +190,22 @@ impl WorkerLoop {
                     self.leaders.later_within(known, REFUSAL_INTERVAL).await;
                     continue;
                 }
-                Ok(None) => tracing::warn!("the mesh shows no scheduler; retrying"),
-                Err(error) => tracing::warn!(%error, "could not register; trying again"),
+                Ok(None) => "the mesh shows no scheduler; retrying".to_owned(),
+                Err(NodeError::Refused(refusal)) => {
+                    tracing::warn!(%refusal, "could not register; trying again");
+                    self.leaders.later_within(known, backoff(since)).await;
+                    continue;
+                }
+                Err(error) => format!("could not register; trying again: {error}"),
+            };
+            if reported.as_ref() != Some(&problem) {
+                let has_failed = self.leaders.known().is_some_and(|(_, node)| lost_peers::has_failed(&self.mesh, node));
+                if has_failed {
+                    tracing::warn!("{problem}")
+                } else {
+                    tracing::info!("{problem}")
+                }
+                reported = Some(problem);
             }
             self.leaders.later_within(known, backoff(since)).await;
         }
@@ -199,13 +220,18 @@ impl WorkerLoop {
             sleep(backoff(since)).await;
             // Further handshakes would only add to the load of a leader that is slow to answer.
             let is_connected = self.leaders.known().is_some_and(|(_, leader)| self.mesh.peers().contains(&leader));
-            if !is_connected && let Err(error) = join_any(&self.mesh, &self.join).await {
-                if let MeshError::Refused { refusal, .. } = error
-                    && is_refusal_permanent(&self.mesh, refusal, since)
-                {
-                    return refusal;
+            if is_connected {
+                continue;
+            }
+            for addr in &self.join {
+                match self.mesh.join(addr).await {
+                    Ok(_) => break,
+                    Err(MeshError::Refused { refusal, .. }) if is_refusal_permanent(&self.mesh, refusal, since) => {
+                        return refusal;
+                    }
+                    Err(error @ MeshError::Refused { .. }) => tracing::warn!(%addr, %error, "could not join"),
+                    Err(error) => tracing::debug!(%addr, %error, "could not join again"),
                 }
-                tracing::debug!(%error, "could not join again");
             }
         }
     }
@@ -225,8 +251,8 @@ impl WorkerLoop {
             }
         };
         tokio::select! {
-            () = reading => tracing::warn!("the link to the scheduler is closed"),
-            () = self.leaders.later_than(term) => tracing::warn!("another scheduler has taken over"),
+            () = reading => drop(spawn(log_closed_link(self.mesh.clone(), link.peer))),
+            () = self.leaders.later_than(term) => tracing::info!("another scheduler has taken over"),
         }
         outbox.close();
         self.registered.send_replace(false);

@@ -1,58 +1,13 @@
-//! Connects subcommands to the cluster, and implements `node explain` and `node retire`.
+//! Connects subcommands to the cluster.
 
 use std::time::Duration;
 
-use clap::Args;
 use starling_actors::{Cluster, ConnectOptions};
-use starling_core::ids::TaskId;
 use starling_runtime::secret::SecretError;
 
 use super::connection::{ConnectionOptions, JoinTarget, secret};
-use super::parse::{parse_addrs, parse_task};
-use super::scheduler_file;
-use super::{CliError, block_on, print};
-
-/// The options of `node explain`.
-#[derive(Debug, Args)]
-pub(super) struct ExplainOptions {
-    /// The task's id as errors and logs print it: JOB.INDEX, such as 3141592653.17.
-    #[arg(value_name = "TASK", value_parser = parse_task)]
-    task: TaskId,
-
-    #[command(flatten)]
-    connection: ConnectionOptions,
-}
-
-/// The options of `node retire`.
-#[derive(Debug, Args)]
-pub(super) struct RetireOptions {
-    /// The workers to remove, each by its name or by a prefix of its node's id.
-    #[arg(value_name = "NODE", required = true)]
-    workers: Vec<String>,
-
-    #[command(flatten)]
-    connection: ConnectionOptions,
-}
-
-/// Prints the task's state and the reason for it.
-pub(super) fn explain(options: &ExplainOptions) -> Result<(), CliError> {
-    block_on(async {
-        let cluster = connect(&options.connection).await?;
-        let explanation = cluster.explain_task(options.task).await;
-        cluster.shutdown().await;
-        print(format_args!("{}", explanation?))
-    })
-}
-
-/// Waits until the workers have left.
-pub(super) fn retire(options: &RetireOptions) -> Result<(), CliError> {
-    block_on(async {
-        let cluster = connect(&options.connection).await?;
-        let moved = cluster.retire_workers(&options.workers).await;
-        cluster.shutdown().await;
-        print(format_args!("{} left; {} outputs were moved before", options.workers.join(", "), moved?))
-    })
-}
+use super::parse::parse_addrs;
+use super::{CliError, scheduler_file};
 
 /// Connects to the cluster that the options or the configuration file name.
 pub(super) async fn connect(options: &ConnectionOptions) -> Result<Cluster, CliError> {

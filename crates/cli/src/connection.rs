@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use serde::{Deserialize, Serialize};
 use starling_actors::ConnectOptions;
 use starling_runtime::mesh::parse_addr;
 use starling_runtime::secret::{
@@ -47,6 +48,15 @@ pub(super) enum JoinTarget<'a> {
     Addresses(Vec<String>),
     /// A file with the addresses of nodes.
     SchedulerFile(&'a Path),
+}
+
+/// What another command on this machine must be told, to be admitted as a node was.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Credentials {
+    /// Nothing, or nothing that may be shown.
+    Default,
+    Insecure,
+    SecretFile(PathBuf),
 }
 
 /// Finds the cluster's secret, or creates one for the first node of a cluster. Returns `None` in insecure mode. The
@@ -139,6 +149,29 @@ impl ConnectionOptions {
     /// `--scheduler-file` is given, since that starts a different cluster.
     pub(super) fn join_or<'a>(&'a self, file: &'a ConfigFile) -> &'a [String] {
         if self.has_join_target() { &self.join } else { &file.join }
+    }
+
+    pub(super) fn credentials(&self, file: &ConfigFile) -> Credentials {
+        let in_file = file.secret_file.as_ref().filter(|_| in_environment().is_none());
+        // A pipe can be read only once.
+        let path = self.secret_file.as_ref().or(in_file).filter(|path| path.is_file());
+        match path.and_then(|path| std::path::absolute(path).ok()) {
+            _ if self.is_insecure(file) => Credentials::Insecure,
+            Some(path) => Credentials::SecretFile(path),
+            None => Credentials::Default,
+        }
+    }
+
+    /// These options with an address, and with its credentials unless the command line has its own.
+    pub(super) fn joining(&self, address: String, credentials: &Credentials) -> ConnectionOptions {
+        let mut options = ConnectionOptions { join: vec![address], ..self.clone() };
+        match credentials {
+            _ if self.insecure || self.secret_file.is_some() => {}
+            Credentials::Default => {}
+            Credentials::Insecure => options.insecure = true,
+            Credentials::SecretFile(path) => options.secret_file = Some(path.clone()),
+        }
+        options
     }
 
     /// True if the command line names a cluster.

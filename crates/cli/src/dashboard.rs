@@ -1,20 +1,27 @@
 //! Starts a node's dashboard, and implements `node dashboard`, which prints its URL.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use clap::Args;
-use starling_actors::{Cluster, ConnectOptions, MemberStatus, Node, NodeConfig, NodeStatus};
-use starling_link::DashboardAddress;
-use starling_observe::{Dashboard, DashboardConfig, PORT_DEFAULT, Token};
+use starling_actors::{Cluster, Node, NodeConfig, NodeStatus};
+use starling_link::printed_address::{dashboard_host, url_host};
+use starling_link::{DashboardAddress, Hello, question};
+use starling_observe::{Dashboard, DashboardConfig, PORT_DEFAULT};
 use starling_runtime::mesh::{Multiaddr, Protocol};
 use starling_runtime::secret::ClusterSecret;
+use tokio::time::timeout;
 
 use super::config::{ConfigError, ConfigFile};
 use super::connect::resolve_connection;
 use super::connection::ConnectionOptions;
+use super::local_node::or_local;
 use super::parse::parse_addrs;
-use super::status::{StatusView, query_first_node};
+use super::status::{StatusView, has_leader};
 use super::{CliError, block_on, eprint_line, print, scheduler_file};
+
+/// The longest wait for gossip about the leader.
+const GOSSIP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The options of a node's dashboard.
 #[derive(Debug, Args)]
@@ -32,9 +39,9 @@ pub(super) struct DashboardOptions {
 /// The options of `node dashboard`.
 #[derive(Debug, Args)]
 pub(super) struct LinkOptions {
-    /// The port of the dashboard, if it is not the default.
-    #[arg(long, default_value_t = PORT_DEFAULT)]
-    port: u16,
+    /// The port for the URL, if it is not the one on which the dashboard listens.
+    #[arg(long)]
+    port: Option<u16>,
 
     #[command(flatten)]
     connection: ConnectionOptions,
@@ -130,32 +137,35 @@ impl DashboardPlan {
 /// Prints the URL of the leader's dashboard, including the access token.
 pub(super) fn link(options: &LinkOptions) -> Result<(), CliError> {
     block_on(async {
-        let (addrs, connect_options) = resolve_connection(&options.connection, scheduler_file::WAIT_TIMEOUT).await?;
-        let status = query_first_node(&addrs, &connect_options).await?;
-        let leader = status.members.iter().find(|member| Some(member.node) == status.leader);
-        let ip = leader.ok_or(CliError::NoLeader).map(reachable_ip)?;
-        let host = ip.map_or_else(|| "localhost".to_owned(), url_host);
-        let token = match &connect_options.secret {
-            Some(secret) if secret.ticket().is_some() => ticket_token(&addrs, connect_options).await?,
-            secret => secret.as_ref().map(|secret| Token::of(secret).to_string()),
-        };
-        let token = token.map(|token| format!("#token={token}")).unwrap_or_default();
-        print(format_args!("http://{host}:{}/{token}", options.port))
+        let connection = or_local(&options.connection).await?;
+        let (addrs, connect_options) = resolve_connection(&connection, scheduler_file::WAIT_TIMEOUT).await?;
+        if !has_leader(&addrs, &connect_options).await? {
+            return Err(CliError::NoLeader);
+        }
+        let cluster = Cluster::connect_any(&parse_addrs(&addrs)?, connect_options).await?;
+        let url = find_url(&cluster, options.port).await;
+        cluster.shutdown().await;
+        print(format_args!("{}", url.ok_or(CliError::NoDashboard)?))
     })
 }
 
-/// Requests a dashboard token that expires with this command's ticket.
-async fn ticket_token(addrs: &[String], connect_options: ConnectOptions) -> Result<Option<String>, CliError> {
-    let cluster = Cluster::connect_any(&parse_addrs(addrs)?, connect_options).await?;
-    let found = DashboardAddress::find(cluster.mesh()).await;
-    cluster.shutdown().await;
-    Ok(found.ok_or(CliError::NoDashboard)?.1.token)
-}
-
-/// The address at which other machines most likely reach a node; `None` if only its own machine does.
-fn reachable_ip(member: &MemberStatus) -> Option<IpAddr> {
-    let mut ips = member.addrs.iter().filter_map(|addr| ip_of(&addr.parse().ok()?));
-    ips.find(|ip| !ip.is_loopback())
+/// The URL of the leader's dashboard, or else of any other. For a ticket, the token expires with that.
+async fn find_url(cluster: &Cluster, port: Option<u16>) -> Option<String> {
+    let mesh = cluster.mesh();
+    let of_leader = async {
+        let leader = cluster.leader()?;
+        let member = timeout(GOSSIP_TIMEOUT, mesh.met(|member| member.node == leader)).await.ok()?;
+        let address: Option<DashboardAddress> = question::ask(mesh, leader, &Hello::Dashboard).await.ok()?;
+        Some((member, address?))
+    };
+    let (member, DashboardAddress { addr, token }) = match of_leader.await {
+        Some(found) => found,
+        None => DashboardAddress::find(mesh).await?,
+    };
+    let host = dashboard_host(mesh, &member, addr.ip(), mesh.join_address_of(member.node)).await;
+    let host = if host == Ipv4Addr::LOCALHOST.to_string() { "localhost" } else { &host };
+    let token = token.map(|token| format!("#token={token}")).unwrap_or_default();
+    Some(format!("http://{host}:{}/{token}", port.unwrap_or(addr.port())))
 }
 
 fn ip_of(addr: &Multiaddr) -> Option<IpAddr> {
@@ -164,11 +174,6 @@ fn ip_of(addr: &Multiaddr) -> Option<IpAddr> {
         Protocol::Ip6(ip) => Some(IpAddr::V6(ip)),
         _ => None,
     })
-}
-
-/// Formats an IP address as the host of a URL.
-fn url_host(ip: IpAddr) -> String {
-    if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Builds the clap command, substituting the name under which the program was invoked.
+//! Builds the clap command: groups a node's options, and substitutes the name under which the program was invoked.
 //!
 //! The doc comments that clap prints call the command `node`: in backticks, or at the start of an indented example.
 
@@ -7,9 +7,49 @@ use clap::{Arg, Command, CommandFactory};
 
 use super::Cli;
 
+/// The options of a node that come first, without a heading of their own.
+const EVERYDAY: [&str; 7] = ["role", "join", "threads", "memory-limit", "python", "name", "death-timeout"];
+
+/// The other options under their headings, in the order of the help text.
+const GROUPS: [(&str, &[&str]); 7] = [
+    (
+        "Network and access",
+        &["listen", "no-listen", "interface", "scheduler-file", "secret-file", "insecure", "peers-max"],
+    ),
+    ("Workers", &["nworkers", "resources", "devices", "preload"]),
+    (
+        "Memory and spilling",
+        &["memory-target", "memory-spill", "memory-pause", "memory-refuse", "spill-directory", "spill-limit"],
+    ),
+    ("Voters and stored state", &["data-dir", "no-data-dir", "voters", "bootstrap-together"]),
+    ("Scheduling", &["allowed-failures", "saturation-ms", "tasks-max"]),
+    (
+        "The process",
+        &["config", "lifetime", "lifetime-stagger", "lifetime-restart", "scheduler-timeout", "pid-file", "attached"],
+    ),
+    ("Monitoring", &["dashboard-address", "no-dashboard", "log-format", "otlp-endpoint", "record", "record-limit"]),
+];
+
 /// The command with this name in its usage, its version and all help texts.
 pub(super) fn command_named(name: &'static str) -> Command {
-    rename_in_command(Cli::command().name(name).bin_name(name), name)
+    let command = group_options(Cli::command()).mut_subcommand("config", group_options);
+    rename_in_command(command.name(name).bin_name(name), name)
+}
+
+fn group_options(mut command: Command) -> Command {
+    let mut options: Vec<(Option<&str>, &str)> = EVERYDAY.map(|long| (None, long)).into();
+    for (heading, longs) in GROUPS {
+        options.extend(longs.iter().map(|long| (Some(heading), *long)));
+    }
+    for (position, (heading, long)) in options.into_iter().enumerate() {
+        // A build without a feature lacks its options.
+        let id = command.get_arguments().find(|arg| arg.get_long() == Some(long)).map(|arg| arg.get_id().clone());
+        if let Some(id) = id {
+            // This also moves the option to the end, which orders the headings.
+            command = command.mut_arg(id, |arg| arg.help_heading(heading).display_order(position));
+        }
+    }
+    command
 }
 
 fn rename_in_command(mut command: Command, name: &str) -> Command {
@@ -34,4 +74,24 @@ fn rename_in_arg(mut arg: Arg, name: &str) -> Arg {
 
 fn rename_in_text(text: Option<&StyledStr>, name: &str) -> Option<String> {
     Some(text?.to_string().replace("`node ", &format!("`{name} ")).replace("\n  node ", &format!("\n  {name} ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_everyday_options_have_no_heading() {
+        let command = command_named("node");
+        let ungrouped = command.get_arguments().filter(|arg| !arg.is_hide_set() && arg.get_help_heading().is_none());
+        assert_eq!(ungrouped.filter_map(Arg::get_long).collect::<Vec<_>>(), EVERYDAY);
+    }
+
+    #[test]
+    fn the_everyday_options_come_first() {
+        let help = command_named("node").render_help().to_string();
+        let position = |text: &str| help.find(text).unwrap_or_else(|| panic!("no {text} in {help}"));
+        let headings = GROUPS.map(|(heading, _)| position(&format!("\n{heading}:")));
+        assert!(headings.is_sorted() && position("--death-timeout <") < headings[0], "{help}");
+    }
 }

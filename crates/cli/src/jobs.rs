@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 
 use super::connect::connect;
 use super::connection::ConnectionOptions;
+use super::local_node::or_local;
 use super::parse::parse_job;
 use super::table_format::{Align, ListFormat, table};
 use super::{CliError, block_on, print, print_text};
@@ -111,7 +112,7 @@ pub(super) trait JobsClient {
 /// Runs `node jobs`.
 pub(super) fn jobs(options: &JobsOptions) -> Result<(), CliError> {
     block_on(async {
-        let cluster = connect(&options.connection).await?;
+        let cluster = connect(&or_local(&options.connection).await?).await?;
         let formatted = format_jobs(&cluster, options.output).await;
         cluster.shutdown().await;
         print_text(&formatted?)
@@ -136,7 +137,7 @@ pub(super) fn cancel(&CancelOptions { job, ref connection }: &CancelOptions) -> 
         // This command's own job is not listed.
         let is_own = job == cluster.job();
         cluster.shutdown().await;
-        match cancelled?.filter(|_| !is_own).ok_or(CliError::NoJobToCancel(job))? {
+        match cancelled?.filter(|_| !is_own).ok_or(CliError::UnknownJob(job))? {
             0 => print(format_args!("job {} has no unfinished tasks", job.0)),
             1 => print(format_args!("cancelled 1 task of job {}", job.0)),
             tasks => print(format_args!("cancelled {tasks} tasks of job {}", job.0)),

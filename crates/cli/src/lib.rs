@@ -23,6 +23,7 @@ use starling_runtime::task::{ClientError, JsonCallError, JsonResultError};
 mod access;
 mod actors;
 mod autoscale;
+mod banner;
 #[cfg(feature = "entities")]
 mod cbor_json;
 mod client;
@@ -34,10 +35,12 @@ mod dashboard;
 mod dask_command;
 mod dask_settings;
 mod data;
+mod default_listen;
 mod devices;
 mod doctor;
 #[cfg(feature = "entities")]
 mod entities;
+mod explain;
 mod fault_tolerance;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
@@ -45,6 +48,7 @@ mod help;
 mod jobs;
 mod key_suggestion;
 mod launch;
+mod local_node;
 mod local_secret;
 mod log;
 #[cfg(feature = "manual")]
@@ -55,6 +59,7 @@ mod profile;
 mod progress;
 mod replay;
 mod resume_message;
+mod retire;
 mod run_loop;
 mod scheduler_file;
 mod serve;
@@ -114,11 +119,11 @@ enum NodeCommand {
     Scheduler(dask_command::DaskArguments),
     /// Run workers, with the options of `dask worker`. They end with their scheduler. Needs Python.
     Worker(dask_command::DaskArguments),
-    /// Show a task's state and the reason for it: what it waits for, where it runs, or how it failed.
-    Explain(connect::ExplainOptions),
-    /// Retire workers gracefully, once their tasks have finished and other workers hold all of their outputs.
+    /// Show a job's stuck and longest tasks, or one task: what it waits for, where it runs, or how it failed.
+    Explain(explain::ExplainOptions),
+    /// Retire workers gracefully, once their tasks have finished and other workers hold all of their outputs and votes.
     #[command(visible_alias = "drain")]
-    Retire(connect::RetireOptions),
+    Retire(retire::RetireOptions),
     /// Start and stop workers with your own commands, as the load of a running cluster changes.
     Autoscale(Box<autoscale::AutoscaleOptions>),
     /// Run one of this program's tasks on a running cluster, and print its result as JSON.
@@ -193,6 +198,8 @@ impl NodeCommand {
             // Log lines would corrupt the display.
             #[cfg(feature = "dashboard")]
             NodeCommand::Top(_) => "off",
+            // It may replace the leader, whose loss its own client would report.
+            NodeCommand::Retire(_) => "error,openraft=off",
             _ => NODE_LOG_FILTER,
         }
     }
@@ -211,6 +218,14 @@ enum CliError {
     WorkerWithoutJoin,
     #[error("no cluster is named: give --join ADDRESS, such as --join 10.12.0.10:8786")]
     NoCluster,
+    #[error("no cluster is named, and several run on this machine: give --join with one of {0}")]
+    SeveralLocalClusters(String),
+    #[error("{error}; {advice}")]
+    GaveUp { error: Box<CliError>, advice: &'static str },
+    #[error("{}", table_format::sanitize(.0))]
+    NotRetired(String),
+    #[error("these nodes run an earlier release, and have not left: {}; stop them with Ctrl-C", table_format::sanitize(.0))]
+    EarlierNodesStay(String),
     #[error("--join and --scheduler-file both name the cluster: give one of them")]
     ConflictingJoinTargets,
     #[error("a scheduler that opens no port has no address for --scheduler-file: leave out --no-listen")]
@@ -297,7 +312,7 @@ enum CliError {
     #[error("there is no detached job {}: `{command} jobs` lists the jobs", .0.0, command = command_name())]
     NoSuchJob(JobId),
     #[error("there is no job {}: `{command} jobs` lists the jobs", .0.0, command = command_name())]
-    NoJobToCancel(JobId),
+    UnknownJob(JobId),
     #[error("job {} has {done} of its {of} results: give --wait to wait for the others", .job.0)]
     Unfinished { job: JobId, done: usize, of: usize },
     #[error("nobody leads this cluster: it makes no progress until more than half of its voters answer")]
@@ -345,6 +360,7 @@ impl CliError {
             | CliError::WorkerWithoutJoin
             | CliError::BootstrapWithoutJoin
             | CliError::NoCluster
+            | CliError::SeveralLocalClusters(_)
             | CliError::ConflictingJoinTargets
             | CliError::Ticket(_)
             | CliError::ConflictingCredentials(_)
@@ -371,6 +387,9 @@ impl CliError {
             CliError::WriteManual { .. } => FAILURE,
             CliError::Secret(_)
             | CliError::Access(_)
+            | CliError::GaveUp { .. }
+            | CliError::NotRetired(_)
+            | CliError::EarlierNodesStay(_)
             | CliError::Unconfirmed { .. }
             | CliError::WriteSchedulerFile { .. }
             | CliError::SchedulerFileTimeout { .. }
@@ -388,7 +407,7 @@ impl CliError {
             | CliError::Result(_)
             | CliError::Interrupted
             | CliError::NoSuchJob(_)
-            | CliError::NoJobToCancel(_)
+            | CliError::UnknownJob(_)
             | CliError::Unfinished { .. }
             | CliError::NoLeader
             | CliError::ChecksFailed
@@ -469,8 +488,8 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         None => launch::launch(&cli.launch, &cli.node, &matches, &args),
         Some(NodeCommand::Scheduler(options)) => dask_command::launch("scheduler", &options),
         Some(NodeCommand::Worker(options)) => dask_command::launch("worker", &options),
-        Some(NodeCommand::Explain(options)) => connect::explain(&options),
-        Some(NodeCommand::Retire(options)) => connect::retire(&options),
+        Some(NodeCommand::Explain(options)) => explain::explain(&options),
+        Some(NodeCommand::Retire(options)) => retire::retire(&options),
         Some(NodeCommand::Autoscale(options)) => autoscale::autoscale(&options),
         Some(NodeCommand::Submit(options)) => {
             progress::with_spinner("waiting for the result", || submit::submit(&options))

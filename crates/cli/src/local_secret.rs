@@ -31,8 +31,7 @@ struct PublishedFile {
 
 impl PublishedSecret {
     pub(super) fn publish(secret: &ClusterSecret, addrs: &[Multiaddr]) -> io::Result<PublishedSecret> {
-        DirBuilder::new().recursive(true).mode(0o700).create(secrets_dir())?;
-        check_private(&secrets_dir())?;
+        create_private_dir()?;
         let lock = |path: &Path| -> io::Result<File> {
             let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
             // A cluster in another network namespace may have the same address.
@@ -88,13 +87,24 @@ impl PublishedSecret {
 
 /// The secret of the running cluster at this address, if this user has published one.
 pub(super) fn find(addr: &str) -> Option<ClusterSecret> {
-    check_private(&secrets_dir()).ok()?;
+    private_dir().ok()?;
     let path = path_of(&parse_addr(&addr.replace("localhost", "127.0.0.1")).ok()?)?;
-    let is_locked = |path: &Path| {
-        File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
-    };
     (is_locked(&path) || is_locked(&path.with_added_extension(LOCK_EXTENSION)))
         .then(|| ClusterSecret::read(&path).ok())?
+}
+
+pub(super) fn is_locked(path: &Path) -> bool {
+    File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
+pub(super) fn create_private_dir() -> io::Result<PathBuf> {
+    DirBuilder::new().recursive(true).mode(0o700).create(secrets_dir())?;
+    private_dir()
+}
+
+/// The per-user directory, if it exists and nobody else can use it.
+pub(super) fn private_dir() -> io::Result<PathBuf> {
+    check_private(&secrets_dir()).map(|()| secrets_dir())
 }
 
 /// The per-user directory. Ignores `TMPDIR`, which may differ between a program, its tasks and a terminal.

@@ -6,17 +6,18 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
 
-use starling_actors::{ConnectOptions, MeshOptions, Node, NodeConfig, NodeRole, Stopped, is_loopback};
+use starling_actors::{ConnectOptions, MeshOptions, Node, NodeConfig, NodeError, NodeRole, Stopped, is_loopback};
 use starling_pyhost::has_seceded_work;
-use starling_runtime::command::command_name;
-use starling_runtime::mesh::Multiaddr;
+use starling_runtime::mesh::{MeshError, Multiaddr};
 use starling_runtime::secret::ClusterSecret;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use super::connection::Credentials;
 use super::dashboard::DashboardPlan;
 use super::dask_command::wait_for_end;
 use super::launch::ports::{PortRange, start_node};
+use super::local_node::Announcement;
 use super::parse::parse_addrs;
 use super::scheduler_file::{self, SchedulerFileGuard, dask_address, find_cluster};
 use super::service_manager::ServiceManager;
@@ -24,7 +25,7 @@ use super::signals::{StopSignal, StopSignals, force_stop_hint, forces_stop};
 use super::ssh::touch_cached_copy;
 use super::status::StatusView;
 use super::watchdog::StdinWatchdog;
-use super::{CliError, eprint_line, resume_message};
+use super::{CliError, banner, default_listen, eprint_line, resume_message};
 
 /// How long a stopping worker waits for the scheduler to move its outputs and retire it.
 pub(super) const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,8 +35,6 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The prefix of the line that reports a listen address. `node ssh` parses it.
 pub(super) const LISTENING: &str = "listening on ";
-/// The marker in the line that reports readiness.
-pub(super) const IS_READY: &str = " is ready";
 /// The message printed when a node's lifetime expires, even if it has not joined yet.
 const LIFETIME_EXPIRED: &str = "the lifetime of this node is over";
 
@@ -66,7 +65,7 @@ pub(super) struct TimeLimits {
 }
 
 /// How a node starts and ends.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct RunOptions {
     /// True if the node exits when it loses its standard input.
     pub(super) is_attached: bool,
@@ -75,6 +74,9 @@ pub(super) struct RunOptions {
     /// The time without tasks after which such a cluster ends.
     pub(super) idle_timeout: Option<Duration>,
     pub(super) ports: Option<PortRange>,
+    /// True if no option says where the node listens.
+    pub(super) has_default_listen: bool,
+    pub(super) credentials: Credentials,
 }
 
 /// The event that triggers a node's shutdown.
@@ -124,9 +126,10 @@ pub(super) async fn serve_until_stopped(
         tokio::spawn(touch_cached_copy());
     }
     let manager = ServiceManager::of_process();
-    let listens = !config.listen.is_empty();
     let node = tokio::select! {
-        node = start(config, mesh, scheduler_file.as_ref(), limits.death_timeout, run.ports) => node?,
+        node = start(config, mesh, scheduler_file.as_ref(), limits.death_timeout, &run) => {
+            node.map_err(|error| with_death_timeout_advice(error, limits.death_timeout))?
+        }
         () = stop_signals.next() => return Ok(ExitReason::Requested),
         () = lifetime.as_mut() => {
             eprint_line(format_args!("{LIFETIME_EXPIRED}"));
@@ -160,8 +163,14 @@ pub(super) async fn serve_until_stopped(
     if has_leader {
         report_resumed(&node);
     }
-    let ready = ready_line(&node, listens);
-    eprint_line(format_args!("{ready}"));
+    let address = banner::own_address(&node);
+    // Without it, commands need `--join`.
+    let _announcement = address.as_ref().map(|address| Announcement::write(&node, address, run.credentials.clone()));
+    let ready = banner::ready_line(&node, address.as_ref());
+    let next_steps = address.filter(|_| !is_attached).map(|addr| banner::next_steps(role, &addr, &run.credentials));
+    for line in [ready.clone()].into_iter().chain(next_steps.unwrap_or_default()) {
+        eprint_line(format_args!("{line}"));
+    }
     let _dashboard = dashboard.start(&node).await;
     manager.notify_ready(&ready);
     let status = node.status();
@@ -294,14 +303,18 @@ async fn start(
     mut mesh: MeshOptions,
     scheduler_file: Option<&SchedulerFileUse>,
     death_timeout: Option<Duration>,
-    ports: Option<PortRange>,
+    run: &RunOptions,
 ) -> Result<Node, CliError> {
-    let started_at = Instant::now();
+    let (started_at, ports) = (Instant::now(), run.ports);
     if let Some(SchedulerFileUse::Join(path)) = scheduler_file {
         let secret = config.secret.clone();
         let connect_options = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
         let file_timeout = death_timeout.unwrap_or(scheduler_file::WAIT_TIMEOUT);
         config.join = parse_addrs(&find_cluster(path, &connect_options, file_timeout).await?)?;
+        if run.has_default_listen {
+            // The first address is the one that has answered.
+            config.listen = default_listen::addrs(0, &config.join[..config.join.len().min(1)]);
+        }
         mesh = mesh.joined_by_file(path.clone(), scheduler_file::is_written_by_member);
     }
     let Some(timeout) = death_timeout else { return Ok(start_node(config, mesh, ports).await?) };
@@ -312,24 +325,39 @@ async fn start(
             node.shutdown().await;
             return Err(CliError::NoLeader);
         }
-        sleep(LEADER_CHECK_INTERVAL).await;
+        tokio::select! {
+            () = sleep(LEADER_CHECK_INTERVAL) => {}
+            stopped = node.stopped() => return Err(CliError::Stopped(stopped)),
+        }
     }
     Ok(node)
 }
 
-/// The readiness message.
-fn ready_line(node: &Node, listens: bool) -> String {
-    let id = node.id();
-    let join = || advertised_addrs(&node.listen_addrs()).first().map_or("ADDRESS".to_owned(), ToString::to_string);
-    let command = command_name();
-    match node.role() {
-        NodeRole::Scheduler => {
-            format!("scheduler {id}{IS_READY}; on the other machines run: {command} --join {}", join())
+/// Adds the option that makes a node wait to the error with which it has given up.
+fn with_death_timeout_advice(error: CliError, death_timeout: Option<Duration>) -> CliError {
+    use MeshError::{Broken, NoRoute, NobodyListens, NotStarling, Timeout, UnknownHost, Unreachable};
+    match error {
+        CliError::NoLeader
+        | CliError::SchedulerFileTimeout { is_refused: false, .. }
+        | CliError::Node(
+            NodeError::NoScheduler(_)
+            | NodeError::Mesh(
+                Broken { .. }
+                | NoRoute { .. }
+                | NobodyListens { .. }
+                | NotStarling { .. }
+                | Timeout { .. }
+                | UnknownHost { .. }
+                | Unreachable { .. },
+            ),
+        ) => {
+            let advice = match death_timeout {
+                Some(_) => "this node has waited for as long as its --death-timeout allows",
+                None => "to let this node wait for its cluster, give it --death-timeout 10min",
+            };
+            CliError::GaveUp { error: Box::new(error), advice }
         }
-        NodeRole::Auto => format!("node {id}{IS_READY}; on the other machines run: {command} --join {}", join()),
-        NodeRole::Service => format!("service {id}{IS_READY}"),
-        NodeRole::Joining | NodeRole::Worker if listens => format!("worker {id}{IS_READY}"),
-        NodeRole::Joining | NodeRole::Worker => format!("worker {id}{IS_READY}; it opens no port"),
+        error => error,
     }
 }
 

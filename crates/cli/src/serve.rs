@@ -9,7 +9,7 @@ use starling_actors::{DataDir, NodeConfig, NodeRole, RecordConfig, is_loopback};
 use starling_core::spec::Resources;
 use starling_pyhost::{Interpreter, PythonPoolGuard};
 use starling_runtime::memory::SystemLimits;
-use starling_runtime::mesh::{Multiaddr, Protocol};
+use starling_runtime::mesh::{DEFAULT_PORT, Multiaddr, Protocol};
 
 use super::config::ConfigFile;
 use super::connection::{ConnectionOptions, JoinTarget, secret};
@@ -24,14 +24,14 @@ use super::run_loop::{ExitReason, RunOptions, SchedulerFileUse, TimeLimits, serv
 use super::scheduler_file::cluster_label;
 use super::ticket_text::addresses;
 use super::traces::TraceOptions;
-use super::{CliError, block_on, eprint_line};
+use super::{CliError, block_on, default_listen, eprint_line};
 
 /// The options of a node.
 #[derive(Debug, Args)]
 pub(super) struct NodeOptions {
     /// The node's role: `scheduler` only schedules, and is preferred as leader; `worker` only runs tasks; `auto` runs
     /// tasks, and schedules if it is elected. The default is auto, or worker in a cluster that has a node of the role
-    /// scheduler.
+    /// scheduler. A node that has a vote keeps it.
     #[arg(long, value_enum)]
     role: Option<RoleOption>,
 
@@ -58,7 +58,8 @@ pub(super) struct NodeOptions {
     connection: ConnectionOptions,
 
     /// The address to listen on. May be given several times. The default is /ip4/0.0.0.0/tcp/8786 for a scheduler and
-    /// for the first node, and /ip4/0.0.0.0/tcp/0 for other nodes, which is a free port.
+    /// for the first node, and /ip4/0.0.0.0/tcp/0 for other nodes, which is a free port. A node that joins
+    /// through IPv6, or whose machine has no IPv4, also listens on /ip6/::.
     #[arg(long, value_name = "ADDRESS")]
     listen: Vec<String>,
 
@@ -150,6 +151,9 @@ pub(super) enum RoleOption {
 
 /// Runs a node with these options until it stops, is interrupted, or has reached one of its time limits.
 pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<ExitReason, CliError> {
+    if let Err(error) = starling_runtime::os::output::survive_closing() {
+        eprint_line(format_args!("warning: tasks that print will fail once this node's output is closed: {error}"));
+    }
     let mut file = ConfigFile::load(options.connection.config.as_deref())?;
     let interpreter = options.python.clone().or_else(|| file.python.clone()).or_else(starling_pyhost::beside_program);
     file.dask = DaskSettings::load(interpreter.as_deref())?;
@@ -172,6 +176,9 @@ pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<ExitRea
         mesh = mesh.peers_max(count.get());
     }
     let python = python(options, &file, &config)?.filter(|_| config.role.runs_tasks());
+    if python.is_none() && config.role.runs_tasks() {
+        eprint_line(format_args!("this node runs no Python tasks: {}", cure_for_python(&config)));
+    }
     let preload = if options.preload.is_empty() { &file.preload } else { &options.preload };
     let _hosting = python.and_then(|python| host_python(python, preload, &file.dask, &mut config));
     let dashboard = options.dashboard.plan(&file, &config)?;
@@ -181,6 +188,8 @@ pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<ExitRea
         is_dask_command: options.dask_command,
         idle_timeout: file.dask.idle_timeout(),
         ports: options.ports,
+        has_default_listen: options.listen.is_empty() && file.listen.is_empty() && !config.listen.is_empty(),
+        credentials: options.connection.credentials(&file),
     };
     block_on(async {
         let export = traces.start(&config.name);
@@ -225,11 +234,24 @@ fn scheduler_file(
 
 /// The interpreter for Python tasks. Python clients can run arbitrary code, so they must be authenticated members.
 fn python(options: &NodeOptions, file: &ConfigFile, config: &NodeConfig) -> Result<Option<PathBuf>, CliError> {
-    let is_exposed = config.secret.is_none() && !config.listen.iter().chain(&config.join).all(is_loopback);
+    let is_exposed = is_exposed(config);
     match options.python.as_ref().or(file.python.as_ref()) {
         Some(_) if is_exposed => Err(CliError::InsecurePython),
         Some(python) => Ok(Some(python.clone())),
         None => Ok(starling_pyhost::beside_program().filter(|_| !is_exposed)),
+    }
+}
+
+fn is_exposed(config: &NodeConfig) -> bool {
+    config.secret.is_none() && !config.listen.iter().chain(&config.join).all(is_loopback)
+}
+
+/// What lets a node without an interpreter run Python tasks.
+fn cure_for_python(config: &NodeConfig) -> &'static str {
+    if is_exposed(config) {
+        "for those, use a secret instead of --insecure, and give --python PATH"
+    } else {
+        "for those, give --python PATH, where PATH is an interpreter that has Starling's package"
     }
 }
 
@@ -264,9 +286,11 @@ fn node_config(options: &NodeOptions, file: &ConfigFile) -> Result<NodeConfig, C
         match (options.no_listen || (file.no_listen && options.listen.is_empty()), listen_args.is_empty(), role) {
             (true, _, _) => Vec::new(),
             (false, false, _) => parse_addrs(listen_args)?,
-            (false, true, NodeRole::Scheduler) => parse_addrs(&[DEFAULT_LISTEN])?,
-            (false, true, NodeRole::Auto) if is_first_node || bootstraps_together => parse_addrs(&[DEFAULT_LISTEN])?,
-            (false, true, _) => parse_addrs(&["/ip4/0.0.0.0/tcp/0"])?,
+            (false, true, NodeRole::Scheduler) => default_listen::addrs(DEFAULT_PORT, &join),
+            (false, true, NodeRole::Auto) if is_first_node || bootstraps_together => {
+                default_listen::addrs(DEFAULT_PORT, &join)
+            }
+            (false, true, _) => default_listen::addrs(0, &join),
         };
     let defaults = file.dask.node_config(NodeConfig::new(role));
     let nthreads = options.threads.or(file.threads).unwrap_or(defaults.nthreads);
@@ -324,9 +348,6 @@ fn node_config(options: &NodeOptions, file: &ConfigFile) -> Result<NodeConfig, C
         voters,
     })
 }
-
-/// The default address of a scheduler and of a first node.
-const DEFAULT_LISTEN: &str = "/ip4/0.0.0.0/tcp/8786";
 
 fn parse_voters(text: &str) -> Result<usize, String> {
     match text {
@@ -432,7 +453,7 @@ mod tests {
         };
         let scheduler = config(&["--role", "scheduler"]);
         assert_eq!(scheduler.role, NodeRole::Scheduler);
-        assert_eq!(scheduler.listen, [parse_addr("/ip4/0.0.0.0/tcp/8786").unwrap()]);
+        assert_eq!(scheduler.listen.last(), Some(&parse_addr("/ip4/0.0.0.0/tcp/8786").unwrap()));
         assert!(matches!(scheduler.data_dir, Some(DataDir::At(path)) if path.ends_with("starling/node-8786")));
         let worker = config(&["--join", "10.12.0.10:8786"]);
         assert_eq!(worker.role, NodeRole::Joining);

@@ -18,9 +18,12 @@ pub struct DashboardAddress {
 }
 
 impl DashboardAddress {
-    /// Finds a node that serves a dashboard. All dashboards show the same data, and accept the same token.
+    /// Finds a node that serves a dashboard. All dashboards show the same data, and accept the same token. A node
+    /// at a join address comes first, since this machine may reach no other.
     pub async fn find(mesh: &Mesh) -> Option<(Member, DashboardAddress)> {
-        for member in mesh.members() {
+        let mut members = mesh.members();
+        members.sort_by_cached_key(|member| mesh.join_address_of(member.node).is_none());
+        for member in members {
             if member_may_lead(mesh, member.node)
                 && let Ok(Some(address)) = question::ask(mesh, member.node, &Hello::Dashboard).await
             {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_core::coordination::SessionId;
-use starling_core::ids::{Attempt, ClientId, NodeId, TaskId, Term, WorkerId};
+use starling_core::ids::{Attempt, ClientId, JobId, NodeId, TaskId, Term, WorkerId};
 use starling_core::protocol::{V11, V12, V13, V15};
 use starling_core::wire::{KindInfo, WorkerInfo};
 use starling_remote::Actors;
@@ -82,6 +82,20 @@ pub enum Hello {
     /// To a node that can lead: restores the spawned actor of this name that was given up. The answer is an optional
     /// `Result<(), String>`, which only the leader has.
     RestoreActor { name: String },
+    /// To the leader: takes the votes from these nodes, which are about to be retired, and gives them none again. The
+    /// answer is a [`VoteRelease`](crate::VoteRelease).
+    ReleaseVotes { nodes: Vec<NodeId> },
+    /// To the leader: these nodes stay after all, and may vote again. The answer is `()`.
+    AllowVotes { nodes: Vec<NodeId> },
+    /// To any node but a client: the whole cluster is retired, so the node finishes its running tasks and leaves. Has
+    /// no answer: the link closes when the node has left.
+    Retire,
+    /// To any node but a client: requests its source addresses on its default routes. The answer is a list of IP
+    /// addresses.
+    DefaultRoutes,
+    /// To a worker: requests the job's tasks that have been running longest. The answer is a list of tasks, each with
+    /// its time in microseconds.
+    RunningTasks { job: JobId },
 }
 
 impl Hello {
@@ -109,6 +123,13 @@ impl Hello {
             Hello::EntityOverview => LinkTerms::new("the metrics of entities", Viewer, Full).since(V12),
             Hello::Commits => LinkTerms::new("the health of the leader", Viewer, Full).since(V13),
             Hello::RestoreActor { .. } => LinkTerms::new("restoring an actor", Client, Full).since(V15),
+            Hello::ReleaseVotes { .. } | Hello::AllowVotes { .. } => {
+                LinkTerms::new("retiring a voter", Client, Full).since(V15)
+            }
+            Hello::Retire => LinkTerms::new("retiring all nodes", Full, Worker).since(V15),
+            Hello::DefaultRoutes | Hello::RunningTasks { .. } => {
+                LinkTerms::new("a question about a node", Viewer, Worker).since(V15)
+            }
             Hello::Status
             | Hello::Data
             | Hello::WhoHas { .. }
@@ -130,6 +151,17 @@ impl Hello {
         let terms = self.terms();
         link.access().require(terms.opener, terms.what).map_err(|error| LinkRefusal::NotAllowed(error.to_string()))
     }
+}
+
+/// The answer to [`Hello::ReleaseVotes`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VoteRelease {
+    /// The nodes neither vote nor lead.
+    Done,
+    /// The node does not lead, or no longer: ask the next leader.
+    AskNextLeader,
+    /// The cluster needs the votes, for this reason. Nothing was changed.
+    Refused(String),
 }
 
 /// The answer to a [`Hello`].

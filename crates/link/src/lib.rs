@@ -18,6 +18,7 @@ mod no_outputs;
 mod node_log;
 mod node_status;
 mod outbox;
+pub mod printed_address;
 pub mod question;
 mod viewers;
 
@@ -26,7 +27,7 @@ pub use self::codec::{Decoding, Encoding};
 pub use self::dashboard_address::{DashboardAddress, ServedDashboard, socket_addr};
 pub use self::data_report::DataReport;
 pub use self::directory_link::{ActorSpawner, DirectoryLink};
-pub use self::hello::{Hello, LinkRefusal, Welcome, encode_one};
+pub use self::hello::{Hello, LinkRefusal, VoteRelease, Welcome, encode_one};
 pub use self::leader_route::{LeaderRoute, join_any, remote_actors};
 pub use self::leaders::{Leaders, member_may_lead};
 pub use self::locating::{ask_holders, find};

@@ -5,13 +5,13 @@
 //! workers behind different NATs may share a host and port, and so may a worker and its replacement.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use starling_client::Cluster;
 use starling_core::ids::NodeId;
-use starling_link::{DashboardAddress, socket_addr};
+use starling_link::{DashboardAddress, printed_address, socket_addr};
 use starling_runtime::mesh::{Mesh, Multiaddr, Protocol, parse_addr};
 
 /// The number of hexadecimal digits of a node's id in an address.
@@ -65,13 +65,14 @@ pub fn contact_address(addrs: &[Multiaddr]) -> Option<String> {
     contact_addr(addrs, default_route_ip).and_then(endpoint).map(|endpoint| format!("tcp://{endpoint}"))
 }
 
-/// A dashboard of the cluster, at an address that other machines reach.
-pub(crate) async fn dashboard_address(mesh: &Mesh) -> Option<DashboardAddress> {
-    let (member, DashboardAddress { mut addr, token }) = DashboardAddress::find(mesh).await?;
-    if addr.ip().is_unspecified() {
-        addr.set_ip(contact_addr(&member.addrs, default_route_ip).and_then(socket_addr).unwrap_or(addr).ip());
-    }
-    Some(DashboardAddress { addr, token })
+/// A dashboard of the cluster, with the `HOST:PORT` for its link and its token.
+pub(crate) async fn dashboard_address(cluster: &Cluster) -> Option<serde_json::Value> {
+    let mesh = cluster.mesh();
+    let (member, DashboardAddress { addr, token }) = DashboardAddress::find(mesh).await?;
+    // Nobody has chosen the address at which a client joins its own cluster.
+    let dialled = mesh.join_address_of(member.node).filter(|_| cluster.embedded().is_none());
+    let host = printed_address::dashboard_host(mesh, &member, addr.ip(), dialled).await;
+    Some(serde_json::json!({"addr": format!("{host}:{}", addr.port()), "token": token}))
 }
 
 async fn await_gossip(mesh: &Mesh, nodes: &[NodeId]) {
@@ -101,7 +102,7 @@ fn preferred_endpoint(addrs: &[Multiaddr]) -> Option<String> {
     preferred_addr(addrs).and_then(endpoint)
 }
 
-/// The address to give to jobs and browsers. For a node on this machine it is that of the default route, as in Dask.
+/// The address to give to jobs. For a node on this machine it is that of the default route, as in Dask.
 fn contact_addr(addrs: &[Multiaddr], route_ip: impl FnOnce() -> Option<IpAddr>) -> Option<&Multiaddr> {
     let route_ip = if addrs.len() > 1 { route_ip() } else { None };
     let routed =
@@ -111,10 +112,7 @@ fn contact_addr(addrs: &[Multiaddr], route_ip: impl FnOnce() -> Option<IpAddr>) 
 
 /// This machine's source address on its default route.
 fn default_route_ip() -> Option<IpAddr> {
-    // Connecting a UDP socket only reads the routing table. The destination is reserved for documentation.
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    socket.connect((Ipv4Addr::new(198, 51, 100, 1), 9)).ok()?;
-    Some(socket.local_addr().ok()?.ip())
+    printed_address::default_route_ips().into_iter().find(IpAddr::is_ipv4)
 }
 
 fn preferred_addr(addrs: &[Multiaddr]) -> Option<&Multiaddr> {

@@ -45,7 +45,7 @@ pub struct Interpreter {
     /// The scripts and modules that each process runs at its start.
     preload: Vec<String>,
     /// Further environment variables of each process.
-    environment: Vec<(String, String)>,
+    pub(crate) environment: Vec<(String, String)>,
     /// The program whose threads run the tasks instead of processes.
     pub(crate) threads: Option<Arc<ThreadHost>>,
 }
@@ -122,6 +122,7 @@ impl Interpreter {
             ENVIRONMENT.into_iter().filter(|(name, _)| std::env::var_os(name).is_none_or(|value| value.is_empty())),
         );
         command.envs(self.environment.iter().cloned());
+        starling_runtime::os::output::connect_child(&mut command);
         command
     }
 }

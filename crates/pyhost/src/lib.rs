@@ -26,6 +26,7 @@ mod memory;
 mod native_calls;
 mod outcome;
 mod overlap;
+pub mod packages;
 mod plugins;
 mod pool;
 mod prefetch;

@@ -57,6 +57,8 @@ pub(crate) enum Request {
     PublishNativeCalls { job: JobId },
     /// Asks for the job's calls that the worker is finishing. The value is their JSON list. Since protocol 14.
     FinishingCalls { job: JobId },
+    /// Asks for the versions of the interpreter's packages. The value is their JSON object. Since protocol 15.
+    Packages,
 }
 
 impl Request {
@@ -121,6 +123,10 @@ fn execute(node: &CurrentNode, request: Request) -> Result<Answer, HostError> {
         Request::FinishingCalls { job } => {
             let calls = serde_json::json!(crate::finishing::list(host?, &worker, job)).to_string();
             return Ok(Answer::Returned { value: PyValue::of(calls.into()), is_dropped: false });
+        }
+        Request::Packages => {
+            let versions = serde_json::json!(crate::packages::of_interpreter(&host?.interpreter)?).to_string();
+            return Ok(Answer::Returned { value: PyValue::of(versions.into()), is_dropped: false });
         }
         Request::RetireProcesses => host?.retire_all(&worker),
         Request::PluginsChanged => worker.plugins.invalidate(),

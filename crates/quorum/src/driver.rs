@@ -184,6 +184,7 @@ impl QuorumDriver {
             *self.shared.transfer_deadline.lock() = None;
             self.awaited_commit = None;
             self.shared.leaving.lock().clear();
+            self.shared.retiring.lock().clear();
             self.step_as_follower(&metrics, now);
         }
         self.ask_strangers(now);
@@ -328,7 +329,8 @@ impl QuorumDriver {
             return;
         }
         let live = self.shared.hints.lock().live.clone();
-        let is_ready = |node| self.is_ready(metrics, node, now);
+        let retiring = self.shared.retiring.lock().clone();
+        let is_ready = |node| self.is_ready(metrics, node, now) && !retiring.contains(&node);
         let is_gone = |node| {
             self.last_answers
                 .get(&node)
@@ -351,7 +353,9 @@ impl QuorumDriver {
         let shared = Arc::clone(&self.shared);
         self.tasks.spawn(async move {
             // The change is stale once the table has been created meanwhile, so it does not wait for the lock.
-            if let Ok(_membership_guard) = shared.membership_lock.try_lock() {
+            if let Ok(_membership_guard) = shared.membership_lock.try_lock()
+                && !shared.promotes_retiring_node(&change)
+            {
                 members::apply_change(&shared.raft, change, timeouts.lease * 4).await;
             }
             BackgroundOutcome::MembersChanged

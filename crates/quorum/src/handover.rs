@@ -95,6 +95,7 @@ impl QuorumShared {
         let is_member = |node: &NodeId| membership.get_node(node).is_some();
         let is_voter = |node: &NodeId| membership.voter_ids().any(|voter| voter == *node);
         let live = self.hints.lock().live.clone();
+        let retiring = self.retiring.lock().clone();
         let mut leaving = self.leaving.lock();
         if is_member(&node) {
             leaving.insert(node, departure);
@@ -104,6 +105,7 @@ impl QuorumShared {
             let answers = self.rpc.lease.has_acked(metrics.current_term, *other, now, self.config.timeouts.lease);
             !is_voter(other)
                 && !leaving.contains_key(other)
+                && !retiring.contains(other)
                 && departure.accepts(*rank)
                 && (answers || !is_member(other))
         };

@@ -21,7 +21,7 @@
 //! - `store`: the files, on a [`Disk`]. `record`: their record format. `log`, `machine`: openraft's storage traits.
 //! - `table`: the key-value table in which entities store their state.
 //! - `wire`, `network`: the RPC messages, their validation, and the RPC client. `members`: the choice of voters and
-//!   learners. `handover`: the vote of a node that leaves.
+//!   learners. `handover`: the vote of a node that leaves. `retirement`: the votes of nodes that an operator removes.
 //! - `health`: slow and hung disks, and the resignation of a leader that has one.
 //! - `compaction`: snapshots, and the length of the log. `conflict`: nodes of two clusters that meet. `recovery`: a new
 //!   cluster from the state of an old one.
@@ -48,6 +48,7 @@ mod node;
 mod raft;
 mod record;
 mod recovery;
+mod retirement;
 mod shared;
 mod store;
 mod table;
@@ -60,7 +61,9 @@ pub use error::{ProposeError, QuorumError, TransportError};
 pub use network::Transport;
 pub use node::Quorum;
 pub use recovery::{BackupOrigin, found_anew};
+pub use retirement::ReleaseError;
 pub use starling_core::election::{Rank, Reach};
+pub use store::stored_voters::stored_voters;
 pub use table::{METADATA_PREFIX, Row, TableError, TableStorage, TableWrite, row_checksum, verify_row};
 pub use view::View;
 pub use wire::REQUEST_BYTES_MAX;

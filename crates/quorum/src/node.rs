@@ -151,7 +151,7 @@ impl Quorum {
         self.voting_boxed(voters).await
     }
 
-    async fn probe_voters(&self, voters: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
+    pub(crate) async fn probe_voters(&self, voters: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
         self.shared().store.hard_state().cluster?;
         let answers = join_all(voters.iter().map(|node| self.is_voting(*node))).await;
         Some(voters.iter().zip(answers).filter(|(_, votes)| *votes).map(|(node, _)| *node).collect())
@@ -388,6 +388,7 @@ async fn open_raft(
         membership_lock: tokio::sync::Mutex::new(()),
         incoming_snapshot: tokio::sync::Mutex::new(IncomingSnapshot::default()),
         leaving: Mutex::default(),
+        retiring: Mutex::default(),
         resolution: Mutex::default(),
         rival: Mutex::default(),
         started_at: Instant::now(),

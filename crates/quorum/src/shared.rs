@@ -20,7 +20,7 @@ use crate::network::QuorumRpc;
 use crate::node::configs;
 use crate::raft::{Metrics, Raft};
 use crate::store::QuorumStore;
-use crate::view::View;
+use crate::view::{NO_LEADER, NO_QUORUM, PROBLEM_SEPARATOR, View};
 
 /// The state that the handles of a node share with its driver.
 pub(crate) struct QuorumShared {
@@ -45,6 +45,8 @@ pub(crate) struct QuorumShared {
     pub(crate) incoming_snapshot: tokio::sync::Mutex<IncomingSnapshot>,
     /// The members that have told this leader that they leave, and have not answered since.
     pub(crate) leaving: Mutex<BTreeMap<NodeId, Departure>>,
+    /// The nodes that this leader does not promote, because they are being retired.
+    pub(crate) retiring: Mutex<BTreeSet<NodeId>>,
     /// What the driver must do about another cluster.
     pub(crate) resolution: Mutex<Option<Resolution>>,
     /// The restored cluster that this node has met while it had no quorum.
@@ -84,6 +86,7 @@ impl QuorumShared {
         hints.live.retain(|(other, _)| *other != node || node == self.config.node);
         hints.down.insert(node);
         drop(hints);
+        self.retiring.lock().remove(&node);
         self.wake.notify_one();
     }
 
@@ -206,7 +209,7 @@ impl QuorumShared {
             problems.extend(is_cluster_stalled.then(|| "the leader cannot commit".to_owned()));
             problems.extend(no_quorum);
             problems.extend(self.rpc.recent_problems(now));
-            (!problems.is_empty()).then(|| problems.join("; "))
+            (!problems.is_empty()).then(|| problems.join(PROBLEM_SEPARATOR))
         });
         let committed = self.applied.membership();
         let is_changing = leader.is_some() && (configs(&metrics).len() > 1 || committed != *metrics.membership_config);
@@ -252,9 +255,9 @@ impl QuorumShared {
             self.responsive_voters.lock().unwrap_or(1 + usize::from(is_following))
         };
         if responsive * 2 > voters.len() {
-            format!("no leader yet: {responsive} of {} voters answer", voters.len())
+            format!("{NO_LEADER}: {responsive} of {} voters answer", voters.len())
         } else {
-            format!("no quorum: {responsive} of {} voters answers", voters.len())
+            format!("{NO_QUORUM}: {responsive} of {} voters answers", voters.len())
         }
     }
 }

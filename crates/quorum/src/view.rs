@@ -39,7 +39,19 @@ pub struct View {
     pub problem: Option<String>,
 }
 
+/// The beginnings of the two problems of a voter that has no leader.
+pub(crate) const NO_LEADER: &str = "no leader yet";
+pub(crate) const NO_QUORUM: &str = "no quorum";
+/// What stands between two problems.
+pub(crate) const PROBLEM_SEPARATOR: &str = "; ";
+
 impl View {
+    /// Returns whether the only problem is that nobody leads, as after a leader has stopped.
+    pub fn lacks_only_leader(&self) -> bool {
+        let problem = self.problem.as_deref().unwrap_or_default();
+        (problem.starts_with(NO_LEADER) || problem.starts_with(NO_QUORUM)) && !problem.contains(PROBLEM_SEPARATOR)
+    }
+
     /// Returns whether a voter that leaves hands its vote to a learner. The only voter of a cluster without a table
     /// keeps it, so that it can resume the cluster by itself.
     pub fn hands_over_votes(&self) -> bool {

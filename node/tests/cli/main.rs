@@ -218,7 +218,7 @@ fn usage_errors_exit_with_2() {
         &["--insecure", "--record", "file", "--record-limit", "10"],
         &["--insecure", "replay", "file"],
         &["explain", "--join", "127.0.0.1:1", "--insecure"],
-        &["explain", "17", "--join", "127.0.0.1:1", "--insecure"],
+        &["explain", "17.x", "--join", "127.0.0.1:1", "--insecure"],
         &["explain", "1.2", "--insecure"],
         &["retire", "--join", "127.0.0.1:1", "--insecure"],
         &["retire", "worker", "--insecure"],

@@ -46,7 +46,12 @@ def call_when_done(task: Task, function: _Callback) -> None:
         _tasks_with_callbacks.discard(task)
         _callback_queue.put(function)
         if _has_thread.acquire(blocking=False):
-            threading.Thread(target=_run_callbacks, name="starling-callbacks", daemon=True).start()
+            try:
+                threading.Thread(target=_run_callbacks, name="starling-callbacks", daemon=True).start()
+            except RuntimeError:
+                # Python 3.12 starts no thread once the program ends. If the system is out of threads, the next
+                # completion tries again.
+                _has_thread.release()
 
     _tasks_with_callbacks.add(task)
     task.when_done(on_done)

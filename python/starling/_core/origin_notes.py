@@ -19,16 +19,23 @@ Origins: TypeAlias = Callable[[Any, types.CodeType | None], str | None]
 """Takes the key of a failed task and the user's function in it. Describes its data, if the task is of one graph."""
 
 
-def add_note(error: BaseException, key: Any, graphs: Sequence[Origins], replaced: str | None = None) -> str | None:
+def add_note(
+    error: BaseException, key: Any, graphs: Sequence[Origins], replaced: str | None = None, worker: str = ""
+) -> str | None:
     """Returns the note, if there is one. It takes the place of `replaced`. Later graphs are asked first."""
     code = users_code(error)
     places = (describe(key, code) for describe in reversed(graphs))
     place = next(filter(None, places), None)
     # Only the key of a block or a partition says more than the traceback, and `KilledWorker` names its task.
     if place is None and (not isinstance(key, tuple) or isinstance(error, (KilledWorker, ProcessEnded))):
-        return None
-    start = f"Raised in {code.co_name}, " if code else "Raised "
-    note = start + (place or describe_task(key))
+        # An error of the system, such as a missing file, depends on the machine.
+        if not (worker and isinstance(error, OSError)):
+            return None
+        details = []
+    else:
+        details = [place or describe_task(key)]
+    details += [f"on the worker {worker}"] if worker else []
+    note = (f"Raised in {code.co_name}, " if code else "Raised ") + ", ".join(details)
     others = [other for other in exception_pickles.notes_of(error) if other not in (note, replaced)]
     # The class may be frozen.
     object.__setattr__(error, "__notes__", [*others, note])

@@ -41,6 +41,7 @@ class RaisedFailure(NamedTuple):
     error_id: int
     note: str | None
     """The exception's note on its origin."""
+    worker: str
 
 
 class Failure:
@@ -85,11 +86,11 @@ class Failure:
         task_key = self.cause_key
         task = None if self.task is None else self.task()
         origins = () if task is None else task.origins
-        note = None
-        if origins or isinstance(task_key, tuple):
-            note = origin_notes.add_note(error, task_key, origins)
+        note, worker = None, error_format.worker_of(self.pickled)
+        if origins or isinstance(task_key, tuple) or isinstance(error, OSError):
+            note = origin_notes.add_note(error, task_key, origins, worker=worker)
         if task is not None:
-            raised = RaisedFailure(weakref.ref(task), task_key, self.has_killed_process, id(error), note)
+            raised = RaisedFailure(weakref.ref(task), task_key, self.has_killed_process, id(error), note, worker)
             task._session.last_failure = raised
         if self.key is not None and isinstance(error, errors.KilledWorker):
             error.task = self.key

@@ -39,7 +39,7 @@ def record_failure(session: Session, error: BaseException, expression: Any, lowe
     # A graph of an unknown form must cost only these details, and never replace the user's exception.
     with contextlib.suppress(Exception):
         describe = functools.partial(_describe, GraphOutline(lowered.graph, expression, lowered.expression))
-        origin_notes.add_note(error, failure.key, [describe], replaced=failure.note)
+        origin_notes.add_note(error, failure.key, [describe], replaced=failure.note, worker=failure.worker)
 
 
 def keep_outline(session: Session, tasks: list[Task], layers: Any, lowered: Lowered) -> None:

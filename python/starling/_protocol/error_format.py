@@ -3,12 +3,12 @@
 They have up to four parts:
 
 1. The *chain*: a pickle of the exception, its traceback entries and the chain of its cause. Releases up to 0.3.0 write
-   only this, and ignore what follows.
+   only this, and ignore what follows. That begins with the worker's name, if it is known.
 2. The records of `exception_records.py`, compressed with the chain as the dictionary, so that repeating it is cheap.
 3. If those had to be cut to fit: the location of the uncut records, which the worker keeps in a file.
 4. The pickle of the task's key, or of that of its failed step.
 
-The last three end with their length and a marker.
+The name and the last three parts end with their length and a marker.
 """
 
 from __future__ import annotations
@@ -53,6 +53,7 @@ _TRAILER: Final = struct.Struct("<Ic")
 _RECORDS_MARKER: Final = b"D"
 _LOCATION_MARKER: Final = b"F"
 _KEY_MARKER: Final = b"K"
+_WORKER_MARKER: Final = b"W"
 _KEY_BYTES_MAX: Final = 512
 CONTROL_ESCAPES: Final = {
     code: f"\\u{code:04x}" for code in [*range(0x20), *range(0x7F, 0xA0)] if chr(code) not in "\n\t"
@@ -79,15 +80,18 @@ class Location(NamedTuple):
     nbytes: int
 
 
-def pack(error: BaseException, store: Callable[[bytes], Location | None] | None = None) -> tuple[str, bytes]:
+def pack(
+    error: BaseException, store: Callable[[bytes], Location | None] | None = None, worker: str = ""
+) -> tuple[str, bytes]:
     """Returns an exception's formatted message, and its bytes. `store` gets the records if they do not fit."""
     text = "".join(traceback.format_exception_only(type(error), error)).strip()
     records = exception_records.dumps(error, _LIMITS, RECORDS_BYTES_MAX)
     chain = _pack_chain(error, _CHAIN_BYTES_MAX if len(records) <= _CHAIN_BYTES_MAX else _CUT_CHAIN_BYTES_MAX)
-    if packed := _append_records(chain, records):
+    if packed := _append_records(_with_worker(chain, worker), records):
         return text, packed
     if len(chain) > _CUT_CHAIN_BYTES_MAX:
         chain = _pack_chain(error, _CUT_CHAIN_BYTES_MAX)
+    chain = _with_worker(chain, worker)
     packed = _append_records(chain, exception_records.dumps(error, _CUT_LIMITS, _CUT_RECORDS_BYTES_MAX)) or chain
     if records and store is not None and (location := store(records)) is not None:
         packed += _trailer(json.dumps(location).encode(), _LOCATION_MARKER)
@@ -116,6 +120,21 @@ def key_of(packed: bytes) -> Any:
         with contextlib.suppress(plain_pickles.NotPlainError):
             return plain_pickles.loads(pickled)
     return None
+
+
+def _with_worker(chain: bytes, worker: str) -> bytes:
+    return chain + _trailer(worker.encode(errors="replace"), _WORKER_MARKER) if chain and worker else chain
+
+
+def worker_of(packed: bytes) -> str:
+    """The name of the worker on which the exception was raised. It is empty if that is not known."""
+    name = _split_trailer(_split_records(packed)[0], _WORKER_MARKER)[1]
+    return name.decode(errors="replace").translate(CONTROL_ESCAPES)
+
+
+def _split_records(packed: bytes) -> tuple[bytes, bytes]:
+    """The chain with the worker's name, and the compressed records."""
+    return _split_trailer(_split_trailer(_without_key(packed), _LOCATION_MARKER)[0], _RECORDS_MARKER)
 
 
 def _without_key(packed: bytes) -> bytes:
@@ -166,9 +185,9 @@ def _append_records(chain: bytes, records: bytes) -> bytes | None:
 
 
 def _records_in(packed: bytes) -> list[Record]:
-    chain, compressed = _split_trailer(_split_trailer(_without_key(packed), _LOCATION_MARKER)[0], _RECORDS_MARKER)
+    chain, compressed = _split_records(packed)
     if not compressed:
-        return _records_of_chain(chain)
+        return _records_of_chain(_split_trailer(chain, _WORKER_MARKER)[0])
     return exception_records.loads(zlib.decompressobj(zdict=chain).decompress(compressed, RECORDS_BYTES_MAX))
 
 

@@ -19,7 +19,7 @@ from starling._clusters.deploy import program as program_module
 from starling._clusters.deploy.program import MAIN_IN_TASKS, ClientProgram
 from starling._clusters.deploy.shared_imports import IMPORTS_VARIABLE, OPTIONAL_VARIABLE
 from starling._core import open_clients
-from starling._dask_compat import bag_maps, held_files, patching, remote_netcdf
+from starling._dask_compat import bag_maps, file_copies, held_files, patching, remote_netcdf
 from starling._protocol import full_collections
 from starling._protocol.call_format import StandIn
 from starling._settings import nodes
@@ -41,6 +41,8 @@ def preparing() -> Iterator[None]:
     held_files.install(is_worker=True)
     remote_netcdf.install()
     store_hooks.install()
+    file_copies.is_worker = True
+    file_copies.install()
     bag_maps.install()
     full_collections.allow_deferring()
     request_hooks.install()

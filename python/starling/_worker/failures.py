@@ -10,7 +10,7 @@ import types
 from typing import Final
 
 from starling import errors
-from starling._core import error_files
+from starling._core import error_files, task_context
 from starling._protocol import error_format, oom, task_keys, wire
 from starling._protocol.exception_pickles import cut_middle
 from starling._protocol.urls import without_credentials
@@ -30,7 +30,7 @@ def raised_frame(
     number: int, error: BaseException, name: str = "a call", reschedule: bytes = b"", key: object = None
 ) -> bytes:
     """Builds the RAISED frame for a failed task or call, and logs the failure, unless the task is rescheduled."""
-    text, pickled = error_format.pack(_for_client(error), error_files.store)
+    text, pickled = error_format.pack(_for_client(error), error_files.store, _worker_name())
     if key is not None:
         pickled = error_format.with_key(pickled, key)
     # The dashboard shows this text to other users. The exception itself keeps its message.
@@ -40,6 +40,14 @@ def raised_frame(
     message = cut_middle(text.encode(errors="replace"), _MESSAGE_BYTES_MAX)
     body = struct.pack("<I", len(message)) + message + pickled + reschedule
     return wire.HEADER.pack(len(body), wire.RAISED, 0, 0, number) + body
+
+
+def _worker_name() -> str:
+    try:
+        return str(task_context.get_worker().name)
+    except ValueError:
+        # The call is no task, and runs in no worker's process.
+        return ""
 
 
 def unneeded_frame(number: int) -> bytes:

@@ -354,7 +354,8 @@ def test_a_dask_without_its_classes_of_tasks_computes_by_itself(tmp_path: Path) 
 def doctor(program: str, folder: Path, python: Path | str) -> dict[str, list[tuple[str, str]]]:
     """The verdicts and texts by their subjects."""
     environment = {**os.environ, "HOME": str(folder), "PYTHONPATH": str(PACKAGE.parent)}
-    completed = subprocess.run([program, "doctor", "--python", python], env=environment, capture_output=True, text=True)
+    command = [program, "doctor", "--verbose", "--python", python]
+    completed = subprocess.run(command, env=environment, capture_output=True, text=True)
     findings: dict[str, list[tuple[str, str]]] = {}
     for verdict, subject, text in (re.split(r"\s{2,}", line, maxsplit=2) for line in completed.stdout.splitlines()):
         findings.setdefault(subject, []).append((verdict, text))

@@ -43,7 +43,9 @@ def note_of_call(call: Callable[[], object]) -> str:
     with pytest.raises(ValueError, match="bad reading") as raised:
         call()
     (note,) = raised.value.__notes__
-    return note
+    origin, _, worker = note.rpartition(", on the worker ")
+    assert worker in {entry["name"] for entry in get_client().scheduler_info(-1)["workers"].values()}
+    return origin
 
 
 def note_of(collection: Any) -> str:
@@ -91,9 +93,8 @@ def test_the_note_has_the_block_of_a_function_that_takes_its_id() -> None:
 
 def test_the_key_in_a_note_loses_its_secrets(client: Client) -> None:
     key = ("https://ann:secret@host/a.csv?token=1", 0)
-    with pytest.raises(ValueError, match="bad reading") as raised:
-        client.get({key: (calibrate, np.array([750]))}, key)
-    assert raised.value.__notes__ == ["Raised in calibrate, by the task ('https://host/a.csv', 0)"]
+    note = note_of_call(lambda: client.get({key: (calibrate, np.array([750]))}, key))
+    assert note == "Raised in calibrate, by the task ('https://host/a.csv', 0)"
 
 
 def test_the_note_follows_uneven_chunks_through_a_transpose() -> None:

@@ -164,7 +164,8 @@ def test_a_future_has_the_note_of_a_persisted_block(small):
     persisted = small.persist(grid(110).map_blocks(fail, meta=np.empty((0, 0))))
     with pytest.raises(ZeroDivisionError) as raised:
         small.compute(persisted).result()
-    assert raised.value.__notes__ == ["Raised in fail, on block (3, 0) = [3:4, :]"]
+    (note,) = raised.value.__notes__
+    assert note.startswith("Raised in fail, on block (3, 0) = [3:4, :], on the worker ")
 
 
 def test_dropping_a_future_releases_its_partitions(small):

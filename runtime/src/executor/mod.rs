@@ -152,6 +152,7 @@ struct RunningTask {
     attempt: Attempt,
     claim: Arc<ExecutionClaim>,
     preparation: Preparation,
+    started_at: Instant,
 }
 
 impl RunningTask {
@@ -289,6 +290,18 @@ impl Executor {
         self.shared.state.lock().threads
     }
 
+    /// The running and suspended tasks, each with the time since its start.
+    #[doc(hidden)]
+    pub fn running_times(&self) -> Vec<(TaskId, Duration)> {
+        let mut times = Vec::new();
+        for thread in &self.shared.state.lock().thread_states {
+            if let ThreadState::Busy(running) | ThreadState::Suspended(running) = thread {
+                times.push((running.task, running.started_at.elapsed()));
+            }
+        }
+        times
+    }
+
     /// The threads for profiles of their tasks.
     pub fn task_threads(&self) -> Arc<TaskThreads> {
         Arc::clone(&self.shared.task_threads)
@@ -403,7 +416,8 @@ impl ExecutorShared {
                     claim.stop(how);
                 }
                 let (task, attempt) = (execution.task, execution.attempt);
-                let running = RunningTask { task, attempt, claim: Arc::clone(claim), preparation: Preparation::None };
+                let (claim, started_at) = (Arc::clone(claim), Instant::now());
+                let running = RunningTask { task, attempt, claim, preparation: Preparation::None, started_at };
                 state.thread_states[thread_index] = ThreadState::Busy(running);
                 state.busy += 1;
                 return Some(execution);

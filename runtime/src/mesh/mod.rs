@@ -376,6 +376,12 @@ impl Mesh {
         Box::pin(seeds::try_all(self.shared(), addr, None))
     }
 
+    /// The address, as it was given to [`join`](Self::join), at which this node has answered.
+    #[doc(hidden)]
+    pub fn join_address_of(&self, node: NodeId) -> Option<Multiaddr> {
+        self.shared().answered_joins.address_of(node)
+    }
+
     /// Adds a seed address like [`join`](Self::join), without waiting for a connection.
     pub async fn join_later(&self, addr: &Multiaddr) -> Result<(), MeshError> {
         seeds::join_later(self.shared(), addr).await

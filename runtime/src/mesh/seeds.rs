@@ -152,9 +152,31 @@ impl PendingJoins {
     }
 }
 
+/// The addresses at which this node has joined, each with the node that answered there last.
+#[derive(Default)]
+pub(crate) struct AnsweredJoins(Mutex<Vec<(Multiaddr, NodeId)>>);
+
+impl AnsweredJoins {
+    fn record(&self, addr: &Multiaddr, node: NodeId) {
+        let mut joins = self.0.lock();
+        joins.retain(|(other, _)| other != addr);
+        if joins.len() >= SEEDS_MAX {
+            joins.remove(0);
+        }
+        joins.push((addr.clone(), node));
+    }
+
+    pub(crate) fn address_of(&self, node: NodeId) -> Option<Multiaddr> {
+        self.0.lock().iter().find(|(_, other)| *other == node).map(|(addr, _)| addr.clone())
+    }
+}
+
 /// Joins at an address: see [`Mesh::join`](super::Mesh::join). With `expected`, no other node is accepted.
 pub(crate) async fn join(shared: &MeshShared, addr: &Multiaddr, expected: Option<NodeId>) -> Result<NodeId, MeshError> {
     let joined = try_all(shared, addr, expected.as_ref().and_then(peer_of)).await;
+    if let Ok(node) = &joined {
+        shared.answered_joins.record(addr, *node);
+    }
     let outcome = classify_join(addr, &joined);
     shared.cmds.send(Cmd::JoinEnded { addr: addr.clone(), outcome }).await.map_err(|_| MeshError::Closed)?;
     joined

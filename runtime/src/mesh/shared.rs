@@ -23,7 +23,7 @@ use super::direct::ExpectedConnections;
 use super::link::{self, Link, LinkLimits, LinkSender};
 use super::net::{self, Conn, OpenError};
 use super::pool::StreamPool;
-use super::seeds::{JoinOutcome, PendingJoins};
+use super::seeds::{AnsweredJoins, JoinOutcome, PendingJoins};
 use super::traffic::BlockTraffic;
 use super::wire::PeerMsg;
 use super::{BlockStore, DownReason, Member, MemberInfo, MeshError, MeshEvent, MeshLimits, Refusal, node_of};
@@ -215,6 +215,7 @@ pub(crate) struct MeshShared {
     /// Notified whenever a connection is admitted or closed.
     pub(crate) table_changed: watch::Sender<()>,
     pub(crate) pending_joins: PendingJoins,
+    pub(crate) answered_joins: AnsweredJoins,
     pub(crate) accounts: PeerAccounts,
     pub(crate) pool: StreamPool,
     pub(crate) traffic: BlockTraffic,
@@ -271,6 +272,7 @@ impl MeshShared {
             table: Mutex::default(),
             table_changed: watch::Sender::new(()),
             pending_joins: PendingJoins::default(),
+            answered_joins: AnsweredJoins::default(),
             pool: StreamPool::new(limits.bulk_streams_per_node),
             traffic: BlockTraffic::default(),
             expected_conns,

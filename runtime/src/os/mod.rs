@@ -19,6 +19,7 @@ pub mod crashes;
 mod huge_pages;
 #[cfg(target_os = "linux")]
 mod memfd;
+pub mod output;
 pub mod proc;
 pub(crate) mod shared_file;
 pub mod signals;

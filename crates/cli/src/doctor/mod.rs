@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
@@ -33,6 +33,7 @@ mod network;
 mod packages;
 mod protocols;
 mod python;
+mod worker_packages;
 
 /// The timeout for a scheduler file to appear.
 const FILE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -55,6 +56,10 @@ pub(super) struct DoctorOptions {
     #[arg(long, value_name = "PATH")]
     python: Option<PathBuf>,
 
+    /// Also list each of Starling's patches to other Python packages that is in order.
+    #[arg(long, short, visible_alias = "all")]
+    verbose: bool,
+
     #[command(flatten)]
     connection: ConnectionOptions,
 }
@@ -68,7 +73,10 @@ pub(super) fn doctor(options: &DoctorOptions) -> Result<(), CliError> {
     let python = options.python.clone().or_else(|| file.python.clone()).or_else(starling_pyhost::beside_program);
     block_on(async {
         findings.extend(packages::findings(python.as_deref()).await);
-        findings.extend(cluster_findings(options, &local_machine).await);
+        findings.extend(cluster_findings(options, &local_machine, python.as_deref()).await);
+        if !options.verbose {
+            packages::summarize_patches(&mut findings);
+        }
         print_text(&redact_tickets(&finding::text(&findings)))?;
         if findings.iter().any(Finding::is_error) { Err(CliError::ChecksFailed) } else { Ok(()) }
     })
@@ -94,7 +102,7 @@ fn memory_limit(configured: Option<u64>, system: Option<u64>) -> Option<Finding>
     })
 }
 
-async fn cluster_findings(options: &DoctorOptions, local_machine: &Machine) -> Vec<Finding> {
+async fn cluster_findings(options: &DoctorOptions, local_machine: &Machine, python: Option<&Path>) -> Vec<Finding> {
     let (addrs, connect_options) = match resolve_connection(&options.connection, FILE_TIMEOUT).await {
         Ok(found) => found,
         Err(CliError::NoCluster) => {
@@ -121,7 +129,9 @@ async fn cluster_findings(options: &DoctorOptions, local_machine: &Machine) -> V
         findings.push(Finding::note("workers", "they are not asked, since a viewer ticket runs no tasks"));
         return findings;
     }
-    match worker_findings(&addrs, connect_options, &status.members, options.port, reachable_addr, local_machine).await {
+    match worker_findings(&addrs, connect_options, &status.members, options.port, reachable_addr, local_machine, python)
+        .await
+    {
         Ok(worker_checks) => findings.extend(worker_checks),
         Err(error) => findings.push(Finding::error("cluster", error.to_string())),
     }
@@ -136,12 +146,14 @@ async fn worker_findings(
     port: u16,
     reachable_addr: Option<SocketAddr>,
     local_machine: &Machine,
+    python: Option<&Path>,
 ) -> Result<Vec<Finding>, CliError> {
     let cluster = Cluster::connect_any(&parse_addrs(addrs)?, connect_options).await?;
     let protocols = protocols::query_all(cluster.mesh(), members).await;
     let findings = probe_workers(&cluster, &protocols, port, reachable_addr, local_machine).await;
+    let packages = worker_packages::findings(&cluster, &protocols, python).await;
     cluster.shutdown().await;
-    Ok([vec![protocols::check_versions(members, &protocols)], findings?].concat())
+    Ok([vec![protocols::check_versions(members, &protocols)], findings?, packages].concat())
 }
 
 async fn probe_workers(
@@ -156,7 +168,7 @@ async fn probe_workers(
         let text = format!("there are none: start one by `{} --join ADDRESS`", command_name());
         return Ok(vec![Finding::note("workers", text)]);
     }
-    let mut findings = Vec::from_iter(python::versions(&workers));
+    let mut findings = vec![python::versions(&workers)];
     // The listener never calls `accept`: the kernel completes the TCP handshake.
     let listener = match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await {
         Ok(listener) => Some(listener),

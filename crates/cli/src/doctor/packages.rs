@@ -47,6 +47,14 @@ pub(super) async fn findings(python: Option<&Path>) -> Vec<Finding> {
     vec![Finding::note("python", format!("{} does not describe its packages ({cause}): {remedy}", python.display()))]
 }
 
+/// Replaces the findings about patches that are in order by one, since there are over a hundred.
+pub(super) fn summarize_patches(findings: &mut Vec<Finding>) {
+    let is_good_patch = |finding: &Finding| finding.is_ok() && finding.subject == "patch";
+    let Some(first) = findings.iter().position(is_good_patch) else { return };
+    let count = findings.extract_if(.., |finding| is_good_patch(finding)).count();
+    findings.insert(first, Finding::ok("patch", format!("{count} patches are in order: --verbose lists them")));
+}
+
 /// `None` if the output has no report. Imports and exit handlers may print lines of their own.
 fn parse_report(output: &str, has_sql: bool) -> Option<Vec<Finding>> {
     let report: Vec<PythonFinding> = output.lines().rev().find_map(|line| serde_json::from_str(line).ok())?;

@@ -8,15 +8,7 @@ use super::LaunchError;
 
 /// The addresses to listen on for `--interface`, as `--listen` takes them.
 pub(crate) fn listen_addrs(name: &str, port: u16) -> Result<Vec<String>, LaunchError> {
-    let interfaces = getifaddrs().map_err(|error| LaunchError::Interfaces(error.into()))?;
-    let interface_ips: Vec<(String, IpAddr)> = interfaces
-        .filter_map(|interface| {
-            let addr = interface.address?;
-            let ipv4 = addr.as_sockaddr_in().map(|addr| IpAddr::V4(addr.ip()));
-            let ip = ipv4.or_else(|| addr.as_sockaddr_in6().map(|addr| IpAddr::V6(addr.ip())))?;
-            Some((interface.interface_name, ip))
-        })
-        .collect();
+    let interface_ips = interface_ips().map_err(LaunchError::Interfaces)?;
     let ips = ips_of(name, &interface_ips);
     if ips.is_empty() {
         let mut known: Vec<String> = interface_ips.into_iter().map(|(name, _)| name).collect();
@@ -29,6 +21,17 @@ pub(crate) fn listen_addrs(name: &str, port: u16) -> Result<Vec<String>, LaunchE
         IpAddr::V6(ip) => format!("/ip6/{ip}/tcp/{port}"),
     };
     Ok(ips.iter().map(text).collect())
+}
+
+/// All addresses of this machine, each with the name of its interface.
+pub(crate) fn interface_ips() -> std::io::Result<Vec<(String, IpAddr)>> {
+    let interface_ips = getifaddrs()?.filter_map(|interface| {
+        let addr = interface.address?;
+        let ipv4 = addr.as_sockaddr_in().map(|addr| IpAddr::V4(addr.ip()));
+        let ip = ipv4.or_else(|| addr.as_sockaddr_in6().map(|addr| IpAddr::V6(addr.ip())))?;
+        Some((interface.interface_name, ip))
+    });
+    Ok(interface_ips.collect())
 }
 
 /// The routable addresses of an interface, which excludes IPv6 link-local addresses.

@@ -5,7 +5,7 @@
 
 mod node;
 mod program;
-mod shell;
+pub(crate) mod shell;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -12,8 +12,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use super::super::banner::IS_READY;
 use super::super::eprint_line;
-use super::super::run_loop::{IS_READY, LISTENING};
+use super::super::run_loop::LISTENING;
 use super::super::table_format::sanitize;
 use super::SshError;
 use super::program::STARTED_BY_ENV;

@@ -99,7 +99,7 @@ pub(super) fn exit_reason(status: Option<ExitStatus>, last_line: &str) -> String
 }
 
 /// Quotes a string as one POSIX shell word.
-pub(super) fn shell_quote(text: &str) -> String {
+pub(crate) fn shell_quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::connect::resolve_connection;
 use super::connection::ConnectionOptions;
 use super::fault_tolerance::{Voter, cannot_survive};
+use super::local_node::or_local;
 use super::parse::parse_addrs;
 use super::table_format::{Align, ListFormat, sanitize, table};
 use super::{CliError, block_on, print_text, scheduler_file};
@@ -91,7 +92,7 @@ pub(super) fn status(options: &StatusOptions) -> Result<(), CliError> {
         let limit = Duration::from_secs(seconds);
         let started_at = Instant::now();
         let file_timeout = options.wait.map_or(scheduler_file::WAIT_TIMEOUT, |_| limit);
-        let (addrs, connect_options) = resolve_connection(&options.connection, file_timeout).await?;
+        let (addrs, connect_options) = resolve_connection(&or_local(&options.connection).await?, file_timeout).await?;
         // Validate the addresses before connecting.
         parse_addrs(&addrs)?;
         let view = match options.wait {

@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::connect::resolve_connection;
 use super::connection::ConnectionOptions;
+use super::local_node::or_local;
 use super::parse::parse_addrs;
 use super::status::{StatusView, query_first_node};
 use super::{CliError, block_on, print, scheduler_file, units};
@@ -54,7 +55,8 @@ pub(super) struct MetricsSnapshot {
 /// Runs `node top`.
 pub(super) fn top(options: &TopOptions) -> Result<(), CliError> {
     block_on(async {
-        let (addrs, connect_options) = resolve_connection(&options.connection, scheduler_file::WAIT_TIMEOUT).await?;
+        let connection = or_local(&options.connection).await?;
+        let (addrs, connect_options) = resolve_connection(&connection, scheduler_file::WAIT_TIMEOUT).await?;
         let cluster = Cluster::connect_any(&parse_addrs(&addrs)?, connect_options.clone()).await?;
         let result = watch_cluster(cluster.clone(), addrs, &connect_options, options.lines).await;
         cluster.shutdown().await;

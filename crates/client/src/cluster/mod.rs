@@ -33,6 +33,7 @@ mod introspection;
 mod nested;
 mod profiling;
 mod results;
+mod retirement;
 mod scaling;
 mod scatter;
 mod task_stream;
@@ -434,6 +435,8 @@ impl Cluster {
     /// Retires workers gracefully, each given by name or node id prefix. Outputs that only they hold are moved to other
     /// workers, their tasks finish, and then they stop. Waits for that, and returns the number of moved outputs.
     ///
+    /// A voter first hands its vote to another node. If there is none, the voters shrink.
+    ///
     /// ```no_run
     /// # use starling_client::Cluster;
     /// # use starling_runtime::task::ClientError;
@@ -445,13 +448,13 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ClientError::NoSuchWorker`] or [`ClientError::AmbiguousWorker`] if a name fits no worker or several. Then
-    /// nothing was done. [`ClientError::NotDone`] if a worker could not leave.
+    /// nothing was done. [`ClientError::NotDone`] if a worker could not leave, or the cluster needs its vote.
     pub async fn retire_workers(
         &self,
         workers: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<u64, ClientError> {
         let names: Vec<String> = workers.into_iter().map(Into::into).collect();
-        self.client.retire(&names).await
+        self.retire_with_votes(names).await
     }
 
     fn check_own_futures<'a, T: 'a>(

@@ -217,7 +217,7 @@ impl Session {
                 let starting = cluster.embedded().and_then(|nodes| nodes.start_worker(name));
                 Ok(starting.ok_or("only a local cluster starts workers itself")?.await?.into())
             }
-            JsonRequest::Dashboard => Ok(json!(address::dashboard_address(cluster.mesh()).await)),
+            JsonRequest::Dashboard => Ok(json!(address::dashboard_address(&cluster).await)),
             JsonRequest::Publish { name, tasks } => self.publish(name, &tasks).await,
             JsonRequest::DataSet { name, tasks } => self.data_set(name, tasks).await.map_err(to_message),
             JsonRequest::DataSets => Ok(cluster.data_sets().await.map_err(to_message)?.into()),

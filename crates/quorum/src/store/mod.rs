@@ -17,6 +17,7 @@
 mod cluster_id;
 pub(crate) mod files;
 mod latency;
+pub(crate) mod stored_voters;
 
 use std::collections::BTreeMap;
 use std::io;

@@ -13,6 +13,13 @@ from starling._dask_compat.releases import Version
 _FILE_MANAGERS: Final = "xarray.backends.file_manager"
 _PARQUET: Final = "dask.dataframe.io.parquet.arrow:ArrowDatasetEngine"
 _WRITE_BLOCK: Final = "dask.array.core:load_store_chunk"
+_READ_BYTES: Final = "dask.bytes.core:read_block_from_file"
+_OPEN_FILE: Final = "fsspec.core:OpenFile"
+_PARQUET_READS: Final = "dask.dataframe.dask_expr.io.parquet"
+_PARQUET_READER: Final = "dask.dataframe.io.parquet.core:ParquetFunctionWrapper"
+_NOTES_SIZE: Final = "notes the size of a local file"
+_SENDS_SIZE: Final = "sends the size of a local file with its task"
+_CHECKS_SIZE: Final = "compares a local file with the size that the client saw"
 _HTTP: Final = "fsspec.implementations.http"
 _ZARR_STORES_SINCE: Final = (3, 1)
 
@@ -25,6 +32,11 @@ def _held_file(method: str, parameters: str) -> Patch:
         parameters,
         uses=(f"{_FILE_MANAGERS}:CachingFileManager._optional_lock",),
     )
+
+
+def _file_copies(target: str, reason: str, parameters: str | None, after: str | None = None) -> Patch:
+    consequence = "a worker's copy of a local file may differ from the client's without an error or a warning, as on Dask"
+    return Patch(target, reason, consequence, parameters, after=after)
 
 
 def _lazy_netcdf(method: str, parameters: str) -> Patch:
@@ -105,7 +117,7 @@ STORE_CALLS: Final[dict[str, Patch]] = {
     "read_block": _store_call("dask.array.core:getter", "a, b, asarray, lock"),
     "write_block": _store_call(_WRITE_BLOCK, "x, out, index, region, lock, return_stored, load_stored", (2025, 4)),
     "write_block_of_any_form": _store_call(_WRITE_BLOCK, "x, out, ...", before=(2025, 4)),
-    "read_bytes": _store_call("dask.bytes.core:read_block_from_file", "lazy_file, off, bs, delimiter"),
+    "read_bytes": _store_call(_READ_BYTES, "lazy_file, off, bs, delimiter"),
     "write_csv": _store_call("dask.dataframe.io.csv:_write_csv", "df, fil"),
     "read_parquet": _store_call(f"{_PARQUET}._read_table", "path_or_frag, fs, ..."),
     "write_parquet": _store_call(f"{_PARQUET}.write_partition", "df, path, fs, ..."),
@@ -133,6 +145,18 @@ ROWS: Final[dict[str, Patch]] = {
     "lazy_netcdf_unpickle": _lazy_netcdf("__setstate__", "self, state"),
     "lazy_netcdf_open": _lazy_netcdf("acquire", "self"),
     "lazy_netcdf_context": _lazy_netcdf("acquire_context", "self"),
+    # Also in clients, which plan the reads.
+    "open_file_size": _file_copies(f"{_OPEN_FILE}.__init__", _NOTES_SIZE, "self, fs, path, mode", "fsspec"),
+    "open_file_pickle": _file_copies(f"{_OPEN_FILE}.__reduce__", _SENDS_SIZE, "self", "fsspec"),
+    "open_file_check": _file_copies(f"{_OPEN_FILE}.__enter__", _CHECKS_SIZE, "self", "fsspec"),
+    "block_size_check": _file_copies(_READ_BYTES, _CHECKS_SIZE, "lazy_file, off, bs, delimiter")._replace(in_place=True),
+    "avro_size_check": _file_copies("dask.bag.avro:read_chunk", _CHECKS_SIZE, "fobj, ..."),
+    "parquet_sizes": _file_copies(f"{_PARQUET_READS}:ReadParquetFSSpec", _NOTES_SIZE, None)._replace(
+        uses=(f"{_PARQUET_READS}:ReadParquetFSSpec._plan", f"{_PARQUET_READS}:ReadParquetFSSpec._dataset_info")
+    ),
+    "parquet_size_check": _file_copies(f"{_PARQUET_READER}.__call__", _CHECKS_SIZE, "self, part"),
+    "fragment_size": _file_copies(f"{_PARQUET_READS}:FragmentWrapper.__reduce__", _SENDS_SIZE, "self"),
+    "fragment_size_check": _file_copies(f"{_PARQUET_READS}:FragmentWrapper.unpack", _CHECKS_SIZE, "self"),
     **STORE_CALLS,
     # Many tasks of one process wait at once.
     "fsspec_threads": Patch(

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import sys
 import io
 import json
 from collections.abc import Callable
@@ -39,6 +40,9 @@ def read_csv_rows(
     columns: list[Any],
 ) -> pd.DataFrame:
     """`read_block` is Dask's function for the first block of the file, and `parse` a :func:`parse_first_rows`."""
+    # A worker of an earlier release lacks this module.
+    if file_copies := sys.modules.get("starling._dask_compat.file_copies"):
+        file_copies.check_range(file, 0)
     with contextlib.suppress(Exception):
         with copy.copy(file) as stream:
             text = stream.read(PREFIX_BYTES)

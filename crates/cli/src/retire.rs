@@ -1,0 +1,84 @@
+//! `node retire`, which gives machines back: some workers, or all nodes of a cluster.
+
+use clap::Args;
+use starling_actors::{Cluster, MemberStatus};
+use starling_runtime::mesh::Role;
+use starling_runtime::task::ClientError;
+
+use super::connect::resolve_connection;
+use super::connection::ConnectionOptions;
+use super::parse::parse_addrs;
+use super::status::query_first_node;
+use super::{CliError, block_on, print, scheduler_file};
+
+/// The options of `node retire`.
+#[derive(Debug, Args)]
+pub(super) struct RetireOptions {
+    /// The workers to remove, each by its name or by a prefix of its node's id. Naming all nodes ends the cluster.
+    #[arg(value_name = "NODE", required = true)]
+    workers: Vec<String>,
+
+    #[command(flatten)]
+    connection: ConnectionOptions,
+}
+
+/// Waits until the nodes have left.
+pub(super) fn retire(options: &RetireOptions) -> Result<(), CliError> {
+    block_on(async {
+        let (addrs, connect_options) = resolve_connection(&options.connection, scheduler_file::WAIT_TIMEOUT).await?;
+        let (join, names) = (parse_addrs(&addrs)?, options.workers.join(", "));
+        let mut nodes = query_first_node(&addrs, &connect_options).await?.members;
+        nodes.retain(|member| member.role != Role::Client);
+        if names_all(&options.workers, &nodes) {
+            let stayed = Cluster::retire_all(&join, connect_options, &nodes).await?;
+            if !stayed.is_empty() {
+                return Err(CliError::EarlierNodesStay(stayed.join(", ")));
+            }
+            return print(format_args!("{names} left; 0 outputs were moved before, since no node remains"));
+        }
+        let cluster = Cluster::connect_any(&join, connect_options).await?;
+        let moved = cluster.retire_workers(&options.workers).await;
+        cluster.shutdown().await;
+        match moved {
+            Ok(moved) => print(format_args!("{names} left; {moved} outputs were moved before")),
+            Err(ClientError::NotDone { moved: 0, problem }) => Err(CliError::NotRetired(problem)),
+            Err(error) => Err(error.into()),
+        }
+    })
+}
+
+/// True if each name fits exactly one of these nodes, and none is left out.
+fn names_all(names: &[String], nodes: &[MemberStatus]) -> bool {
+    let mut unnamed: Vec<&MemberStatus> = nodes.iter().collect();
+    for name in names {
+        let mut matching: Vec<&MemberStatus> = nodes.iter().filter(|member| member.name == *name).collect();
+        if matching.is_empty() && !name.is_empty() {
+            matching = nodes.iter().filter(|member| member.node.has_prefix(name)).collect();
+        }
+        let [named] = matching[..] else { return false };
+        unnamed.retain(|member| member.node != named.node);
+    }
+    unnamed.is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_core::ids::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn a_cluster_ends_only_if_every_node_is_named_without_doubt() {
+        let member = |(byte, name): (u8, &str)| MemberStatus {
+            node: NodeId([byte; 32]),
+            name: name.to_owned(),
+            role: Role::Auto,
+            keeps: true,
+            addrs: Vec::new(),
+        };
+        let nodes = [(0x11, "one"), (0x22, "twin"), (0x33, "twin")].map(member);
+        let ends = |names: &str| names_all(&Vec::from_iter(names.split(' ').map(str::to_owned)), &nodes);
+        assert!(ends("one 22 333"));
+        assert!(!ends("one twin") && !ends("one 22") && !ends("one 22 33 other"));
+    }
+}

@@ -1,0 +1,130 @@
+"""Copies of a file that differ between machines give no silently wrong answer."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pandas as pd
+import pytest
+from machines import WITH_PYTHON, Lab, open_lab
+
+pytestmark = [pytest.mark.slow, pytest.mark.linux_only]
+
+ROWS = {"short": 500, "long": 1500, "same": 1000}
+"""By the name of a file, the rows of the worker's copy. The client's has 1,000."""
+READS = {
+    "ranges": "dd.read_csv('{}.csv', blocksize=2000).one.sum()",
+    "whole": "dd.read_csv('{}-whole.csv', blocksize=None).one.sum()",
+    "text ranges": "db.read_text('{}-text.csv', blocksize=2000).filter(lambda line: 'one' not in line).count()",
+    "whole text": "db.read_text('{}-lines.csv').filter(lambda line: 'one' not in line).count()",
+    "row groups": "dd.read_parquet('{}.parquet', split_row_groups=True).one.sum()",
+    "whole Parquet": "dd.read_parquet('{}-whole.parquet', split_row_groups=False).one.sum()",
+    "Arrow": "dd.read_parquet(os.path.abspath('{}-arrow.parquet'), filesystem='arrow').one.sum()",
+}
+PROGRAM = """
+import json, os, time, traceback, warnings
+import dask, dask.bag as db, dask.dataframe as dd, pandas as pd
+
+dask.config.set({"starling.native": "off"})
+shown, outcomes = [], {}
+warnings.showwarning = lambda message, *_: shown.append(str(message))
+
+def attempt(name, compute):
+    try:
+        outcomes[name] = int(compute())
+    except OSError as error:
+        outcomes[name] = "".join(traceback.format_exception_only(error)) + str(getattr(error, "__notes__", ""))
+
+for name, read in READS.items():
+    for file in FILES:
+        attempt(f"{name} of {file}", eval(read.format(file)).compute)
+attempt("missing", dd.read_csv("here.csv").one.sum().compute)
+attempt("missing for a call", client.submit(open, "here.csv").result)
+attempt("only there", client.submit(lambda: len(pd.read_csv("there.csv"))).result)
+# Warnings arrive in order.
+client.submit(starling.warn, "the end").result()
+while "the end" not in shown:
+    time.sleep(0.05)
+print(json.dumps({"outcomes": outcomes, "warnings": shown}))
+"""
+
+
+def write_files(lab: Lab) -> None:
+    for machine in lab.machines:
+        for name, rows in ROWS.items():
+            frame = pd.DataFrame({"number": range(1000 if machine.name == "ash" else rows), "one": 1})
+            for suffix in ("", "-whole", "-text", "-lines"):
+                frame.to_csv(machine.files / f"{name}{suffix}.csv", index=False)
+            for suffix in ("", "-whole", "-arrow"):
+                frame.to_parquet(machine.files / f"{name}{suffix}.parquet", row_group_size=250)
+        machine.write("here.csv" if machine.name == "ash" else "there.csv", "one\n1\n")
+
+
+@pytest.fixture(scope="module")
+def report(program: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
+    """What a client on `ash` gets from a worker on `birch`."""
+    with open_lab(program, tmp_path_factory.mktemp("copies")) as lab:
+        ash, birch = lab.add("ash", "birch")
+        write_files(lab)
+        ash.starling("--role", "scheduler").ready()
+        birch.join("--name", "reader", *WITH_PYTHON).ready()
+        client = ash.python(f"READS, FILES = {READS!r}, {list(ROWS)!r}{PROGRAM}")
+        client.succeeds()
+        yield json.loads(client.line_with('{"outcomes"'))
+
+
+def warnings_about(report: dict[str, Any], read: str, file: str) -> list[str]:
+    name = next(word for word in READS[read].split("'") if "{}" in word).format(file)
+    return [warning for warning in report["warnings"] if f"/{name} " in warning]
+
+
+@pytest.mark.parametrize("read", ["ranges", "text ranges", "row groups"])
+def test_parts_of_a_shorter_copy_fail_with_the_file_and_the_machine(report: dict[str, Any], read: str) -> None:
+    error = report["outcomes"][f"{read} of short"]
+    assert all(text in error for text in ("/short", "on birch", "on the worker reader")), error
+
+
+@pytest.mark.parametrize("read", READS)
+def test_a_longer_copy_is_read_with_one_warning(report: dict[str, Any], read: str) -> None:
+    assert report["outcomes"][f"{read} of long"] >= 1000
+    (warning,) = warnings_about(report, read, "long")
+    assert "on birch" in warning
+    assert "machine ash" in warning
+
+
+@pytest.mark.parametrize("read", ["whole", "whole text", "whole Parquet", "Arrow"])
+def test_a_shorter_whole_file_is_read_with_one_warning(report: dict[str, Any], read: str) -> None:
+    assert (report["outcomes"][f"{read} of short"], len(warnings_about(report, read, "short"))) == (500, 1)
+
+
+@pytest.mark.parametrize("read", READS)
+def test_equal_copies_are_read_without_a_warning(report: dict[str, Any], read: str) -> None:
+    assert (report["outcomes"][f"{read} of same"], warnings_about(report, read, "same")) == (1000, [])
+
+
+def test_the_error_about_a_missing_file_names_the_worker(report: dict[str, Any]) -> None:
+    for name in ("missing", "missing for a call"):
+        assert "on the worker reader" in report["outcomes"][name]
+    assert report["outcomes"]["only there"] == 1
+
+
+def test_on_one_machine_a_file_may_grow_but_not_shrink(lab: Lab) -> None:
+    ash = lab.machine("ash")
+    ash.starling("--threads", "1", *WITH_PYTHON).ready()
+    ash.write("log.txt", "line\n" * 1000)
+    program = """
+        import os, warnings, dask.bag as db
+        warnings.simplefilter("error")
+        whole, parts = db.read_text("log.txt"), db.read_text("log.txt", blocksize=1000)
+        with open("log.txt", "a") as file:
+            file.write("more\\n")
+        print("lines", whole.count().compute())
+        os.truncate("log.txt", 4000)
+        parts.take(1)
+    """
+    output = ash.python(program).fails()
+    assert "lines 1001" in output
+    assert "log.txt has only 4000 bytes on ash" in output
+    assert "unless it has grown" not in output
