@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use futures::{StreamExt, stream};
 use starling_actors::{Cluster, Scope};
-use starling_core::ids::{JobId, TaskId};
+use starling_core::ids::{JobId, KindId, TaskId};
 use starling_core::task_state::TaskState;
 use starling_link::{Hello, question};
 use starling_runtime::command::command_name;
@@ -16,6 +16,7 @@ use super::connect::connect;
 use super::connection::ConnectionOptions;
 use super::local_node::or_local;
 use super::parse::{parse_job, parse_task};
+use super::resume_message::INTERNAL_PREFIX;
 use super::{CliError, block_on, print, units};
 
 /// The largest number of tasks under one heading, and the number from which they are chosen.
@@ -140,10 +141,12 @@ async fn longest_finished(cluster: &Cluster, job: JobId) -> Vec<String> {
     if page.first + page_len < page.end {
         page = cluster.task_stream(page.end - page_len).await.unwrap_or(page);
     }
-    page.records.retain(|record| record.task.job == job);
+    let names: BTreeMap<KindId, String> = page.kinds.into_iter().collect();
+    let name_of = |kind| names.get(&kind).map_or("", String::as_str);
+    page.records.retain(|record| record.task.job == job && !name_of(record.kind).starts_with(INTERNAL_PREFIX));
     page.records.sort_by_key(|record| Reverse(record.run_us));
     let entries = page.records.iter().take(LISTED_MAX).map(|record| {
-        let name = page.kinds.iter().find(|(kind, _)| *kind == record.kind).map_or("", |(_, name)| name);
+        let name = name_of(record.kind);
         let worker = page.workers.iter().find(|worker| worker.worker == record.worker);
         let place = worker.map(|worker| format!(" on worker {}", worker.name)).unwrap_or_default();
         format!("task {name} ({}) took {}{place}", record.task, units::duration(record.run_us))

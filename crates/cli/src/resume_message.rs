@@ -8,7 +8,7 @@ use starling_core::wire::KeptName;
 /// The maximum number of names of each kind in the message.
 const NAMES_MAX: usize = 3;
 /// The prefix of the names that the Python package uses internally.
-const INTERNAL_PREFIX: &str = "starling.";
+pub(super) const INTERNAL_PREFIX: &str = "starling.";
 
 /// Describes what was restored.
 pub(super) fn message(directory: &Path, ledger: &LedgerState) -> String {

@@ -78,7 +78,7 @@ mod tests {
         };
         let nodes = [(0x11, "one"), (0x22, "twin"), (0x33, "twin")].map(member);
         let ends = |names: &str| names_all(&Vec::from_iter(names.split(' ').map(str::to_owned)), &nodes);
-        assert!(ends("one 22 333"));
-        assert!(!ends("one twin") && !ends("one 22") && !ends("one 22 33 other"));
+        assert!(ends("one 22222222 3333333333"));
+        assert!(!ends("one twin") && !ends("one 22222222") && !ends("one 22222222 33333333 other"));
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use starling_actors::{ConnectOptions, MeshOptions, Node, NodeConfig, NodeError, NodeRole, Stopped, is_loopback};
 use starling_pyhost::has_seceded_work;
-use starling_runtime::mesh::{MeshError, Multiaddr};
+use starling_runtime::mesh::{MeshError, Multiaddr, Protocol};
 use starling_runtime::secret::ClusterSecret;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -403,9 +403,11 @@ async fn leave(node: Node, manager: &ServiceManager, mut signal_rx: watch::Recei
     node.shutdown().await;
 }
 
-/// The addresses to advertise: the non-loopback ones, or all if there are none.
+/// The addresses to advertise: those that another machine can dial, or all if there are none.
 pub(super) fn advertised_addrs(addrs: &[Multiaddr]) -> Vec<&Multiaddr> {
-    let external: Vec<&Multiaddr> = addrs.iter().filter(|addr| !is_loopback(addr)).collect();
+    let is_link_local =
+        |addr: &Multiaddr| matches!(addr.iter().next(), Some(Protocol::Ip6(ip)) if ip.is_unicast_link_local());
+    let external: Vec<&Multiaddr> = addrs.iter().filter(|addr| !is_loopback(addr) && !is_link_local(addr)).collect();
     if external.is_empty() { addrs.iter().collect() } else { external }
 }
 

@@ -223,7 +223,12 @@ impl JobLink {
     async fn run(self, mut scheduler_link: SchedulerLink) {
         loop {
             let Some(reason) = self.serve(scheduler_link).await else { return };
-            tracing::warn!(reason, "the link to the scheduler is lost; looking for another");
+            // A node warns by itself, if its scheduler has failed and not stopped cleanly.
+            if self.for_tasks {
+                tracing::info!(reason, "the link to the scheduler is lost; looking for another");
+            } else {
+                tracing::warn!(reason, "the link to the scheduler is lost; looking for another");
+            }
             scheduler_link = match self.reconnect().await {
                 Ok(Some(scheduler_link)) => scheduler_link,
                 Ok(None) => return,

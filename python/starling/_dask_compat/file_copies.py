@@ -107,14 +107,9 @@ def _check(path: str, planned: int | None, *, is_part: bool) -> None:
             f"{path} has only {found} bytes on {host}, and its read was planned for {planned}: copy the same file to "
             "all machines, or read it again if it has changed"
         )
-    if is_worker:
-        _report_once(Difference(path, planned, found, host, _boot_id()))
-
-
-@functools.lru_cache(maxsize=1024)
-def _report_once(difference: Difference) -> None:
-    if send_to_clients is not None:
-        send_to_clients(difference)
+    if is_worker and send_to_clients is not None:
+        # Each task reports it, since it may be another client's.
+        send_to_clients(Difference(path, planned, found, host, _boot_id()))
 
 
 # Text and bytes, which Dask reads through fsspec's `OpenFile`.

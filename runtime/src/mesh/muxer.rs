@@ -52,11 +52,12 @@ impl YamuxUpgrade {
     }
 
     fn muxer<C: AsyncRead + AsyncWrite + Send + Unpin + 'static>(self, io: C, mode: yamux::Mode) -> Muxer<C> {
-        let io = PreAuthLimit { io, admitted: self.admitted, bytes_received: 0 };
+        let closed = CancellationToken::new();
+        let io = PreAuthLimit { io, admitted: self.admitted, bytes_received: 0, closed: closed.clone() };
         let connection = yamux::Connection::new(io, self.config, mode);
         Muxer {
             connection,
-            closed: CancellationToken::new(),
+            closed,
             inbound: VecDeque::new(),
             inbound_waker: None,
             accept_rate: RateLimit::new(STREAMS_PER_SECOND),
@@ -71,6 +72,18 @@ pub(crate) struct PreAuthLimit<C> {
     admitted: Arc<AtomicBool>,
     /// The number of bytes received before the admission.
     bytes_received: usize,
+    /// Cancelled when this side closes the connection.
+    closed: CancellationToken,
+}
+
+impl<C> PreAuthLimit<C> {
+    /// When both sides close at once, the last frames find no reader. yamux would log that as a warning.
+    fn unless_closed<T>(&self, outcome: Poll<io::Result<T>>, discarded: T) -> Poll<io::Result<T>> {
+        match outcome {
+            Poll::Ready(Err(_)) if self.closed.is_cancelled() => Poll::Ready(Ok(discarded)),
+            outcome => outcome,
+        }
+    }
 }
 
 impl<C: AsyncRead + Unpin> AsyncRead for PreAuthLimit<C> {
@@ -88,7 +101,8 @@ impl<C: AsyncRead + Unpin> AsyncRead for PreAuthLimit<C> {
 
 impl<C: AsyncWrite + Unpin> AsyncWrite for PreAuthLimit<C> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(cx, buf)
+        let outcome = Pin::new(&mut self.io).poll_write(cx, buf);
+        self.unless_closed(outcome, buf.len())
     }
 
     fn poll_write_vectored(
@@ -100,11 +114,13 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for PreAuthLimit<C> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(cx)
+        let outcome = Pin::new(&mut self.io).poll_flush(cx);
+        self.unless_closed(outcome, ())
     }
 
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_close(cx)
+        let outcome = Pin::new(&mut self.io).poll_close(cx);
+        self.unless_closed(outcome, ())
     }
 }
 

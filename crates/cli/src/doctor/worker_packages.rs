@@ -83,7 +83,7 @@ fn compare(local: Option<&Versions>, workers: &[WorkerPackages<'_>]) -> Vec<Find
         }
     }
     if findings.is_empty() && !workers.is_empty() {
-        findings.push(Finding::ok("packages", format!("{} workers have the same versions", workers.len())));
+        findings.push(Finding::ok("packages", "the workers have the same versions"));
     }
     findings
 }
@@ -116,6 +116,6 @@ mod tests {
     fn without_a_local_package_the_majority_counts() {
         let found = texts(None, [Some("3"), None, Some("3")]);
         assert_eq!(found, ["pandas is missing on b, and 3 on a, c: install the same version"]);
-        assert_eq!(texts(Some(&pandas(None)), [Some("3"); 3]), ["3 workers have the same versions"]);
+        assert_eq!(texts(Some(&pandas(None)), [Some("3"); 3]), ["the workers have the same versions"]);
     }
 }

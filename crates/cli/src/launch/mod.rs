@@ -52,7 +52,8 @@ pub(super) struct LaunchOptions {
     #[arg(long, requires = "lifetime")]
     lifetime_restart: bool,
 
-    /// The longest time to wait for a scheduler and to keep trying to join it, such as 60s. The default is not to wait.
+    /// The longest time to wait for a scheduler and to keep trying to join it, such as 60s. The default is not to wait,
+    /// unless the node has a vote.
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     death_timeout: Option<Duration>,
 

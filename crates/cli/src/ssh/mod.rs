@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
+use starling_link::printed_address;
 use starling_runtime::command::command_name;
 use starling_runtime::mesh::Multiaddr;
 use starling_runtime::secret::{ClusterSecret, Ticket};
@@ -264,7 +265,8 @@ impl SshCluster<'_> {
                 if live == 0 {
                     return Err(SshError::NoneStarted.into());
                 }
-                let join = addrs.first().map_or("ADDRESS", String::as_str);
+                let listening = parse_addrs(&addrs)?;
+                let join = printed_address::choose(&listening, &[]).map_or("ADDRESS".to_owned(), ToString::to_string);
                 eprint_line(format_args!(
                     "the cluster is ready, workers: {live}; to see it: {} status --join {join}",
                     command_name()

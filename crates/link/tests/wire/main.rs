@@ -9,6 +9,7 @@ fn messages_keep_their_layouts() {
     let layouts = [
         layout_of::<starling_link::Hello>(),
         layout_of::<starling_link::Welcome>(),
+        layout_of::<starling_link::VoteRelease>(),
         layout_of::<starling_link::NodeStatus>(),
         layout_of::<starling_link::DataReport>(),
         layout_of::<starling_link::WorkerVitals>(),

@@ -128,3 +128,31 @@ def test_on_one_machine_a_file_may_grow_but_not_shrink(lab: Lab) -> None:
     assert "lines 1001" in output
     assert "log.txt has only 4000 bytes on ash" in output
     assert "unless it has grown" not in output
+
+
+def test_each_client_gets_its_own_warning(lab: Lab) -> None:
+    ash, birch = lab.add("ash", "birch")
+    ash.write("log.txt", "line\n")
+    birch.write("log.txt", "line\nmore\n")
+    ash.starling("--role", "scheduler").ready()
+    birch.join(*WITH_PYTHON).ready()
+    for _ in range(2):
+        output = ash.python("import dask.bag as db; db.read_text('log.txt').count().compute()").succeeds()
+        assert output.count("log.txt has 10 bytes on birch") == 1, output
+
+
+@pytest.mark.full_program
+def test_the_engine_leaves_differing_copies_to_python(lab: Lab) -> None:
+    ash, birch = lab.add("ash", "birch")
+    write_files(lab)
+    ash.starling("--role", "scheduler").ready()
+    birch.join(*WITH_PYTHON).ready()
+    settings = PROGRAM.replace('"starling.native": "off"', '"starling.native-min-size": 0')
+    client = ash.python(f"READS, FILES = {READS!r}, {list(ROWS)!r}{settings}")
+    client.succeeds()
+    report = json.loads(client.line_with('{"outcomes"'))
+    for read in ("ranges", "row groups"):
+        assert "on birch" in report["outcomes"][f"{read} of short"]
+    for read in READS:
+        assert len(warnings_about(report, read, "long")) == 1, read
+        assert (report["outcomes"][f"{read} of same"], warnings_about(report, read, "same")) == (1000, [])

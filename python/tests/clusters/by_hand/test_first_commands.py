@@ -97,7 +97,7 @@ def test_the_doctor_is_short_and_names_the_workers_that_differ(lab: Lab) -> None
 def test_a_task_prints_after_the_output_of_its_node_has_closed(lab: Lab, kind: str) -> None:
     ash = lab.machine("ash")
     reader, writer = pty.openpty() if kind == "terminal" else os.pipe()
-    ash.starling("--threads", "1", *WITH_PYTHON, stdout=writer).ready()
+    node = ash.starling("--threads", "1", *WITH_PYTHON, stdout=writer).ready()
     os.close(writer)
     program = """
         import os, subprocess
@@ -113,6 +113,8 @@ def test_a_task_prints_after_the_output_of_its_node_has_closed(lab: Lab, kind: s
     while b"by a command" not in seen:
         seen += os.read(reader, 1024)
     os.close(reader)
+    # Rust's tasks print to this.
+    eventually(lambda: os.readlink(f"/proc/{node.popen.pid}/fd/1") == os.devnull, node)
     assert "printed" in ash.python(program).succeeds()
     assert "printed" in ash.python("client.restart()\n" + textwrap.dedent(program)).succeeds()
 

@@ -83,7 +83,7 @@ def test_retiring_all_nodes_keeps_the_votes(lab: Lab) -> None:
 
 
 def test_a_signal_and_a_lifetime_keep_the_voters(lab: Lab) -> None:
-    nodes = lab.start_voters("ash", "birch", "cedar")
+    nodes = lab.start_voters("ash", "birch", "cedar", options=WITH_PYTHON)
     ash, birch, _ = lab.machines
     nodes["birch"].stop()
     assert voters(ash) == set(nodes)
@@ -98,11 +98,21 @@ def test_a_signal_and_a_lifetime_keep_the_voters(lab: Lab) -> None:
 def test_a_scheduler_and_its_workers_stop_without_warnings(lab: Lab) -> None:
     ash, birch, cedar = lab.add("ash", "birch", "cedar")
     scheduler = ash.starling("--role", "scheduler").ready()
-    early, late = birch.join().ready(), cedar.join().ready()
+    early, late = birch.join(*WITH_PYTHON).ready(), cedar.join(*WITH_PYTHON).ready()
+    ash.python("client.publish_dataset(parts=client.map(abs, range(9))); starling.Lock('a').acquire()").succeeds()
     early.stop()
     scheduler.says("worker lost").stop()
     late.says("the link to the scheduler is closed").stop()
     assert [warnings_of(node) for node in (scheduler, early, late)] == [[]] * 3
+
+
+def test_a_leader_stops_without_warnings(lab: Lab) -> None:
+    nodes = lab.start_voters("ash", "birch", "cedar", options=WITH_PYTHON)
+    birch = lab.machines[1]
+    birch.python("client.gather(client.map(abs, range(9)))").succeeds()
+    nodes["ash"].stop()
+    eventually(lambda: birch.live_voters() == {"birch", "cedar"}, *nodes.values())
+    assert [warnings_of(node) for node in nodes.values()] == [[]] * 3
 
 
 def test_a_killed_worker_is_a_warning(lab: Lab) -> None:

@@ -134,7 +134,7 @@ def test_a_clone_never_takes_the_identity_of_its_original(lab: Lab) -> None:
 
 def test_a_voter_with_a_new_listen_adopts_its_directory_once_the_cluster_lists_it(lab: Lab) -> None:
     nodes = lab.start_voters("ash", "birch", "cedar")
-    ash, birch, cedar = lab.machines
+    _, birch, cedar = lab.machines
     listen = ("--listen", "0.0.0.0:9000")
     nodes["cedar"].kill()
     moved = cedar.join(*listen).ready()
@@ -144,10 +144,9 @@ def test_a_voter_with_a_new_listen_adopts_its_directory_once_the_cluster_lists_i
     waiting = birch.join(*listen).says("joined/1 resumes it")
     assert "listening on" not in waiting.output
     # This command has had the directory before, and needs nobody's word.
-    cedar.join(*listen).says("waiting for 1 of")
-    lab.usual_command(ash)
+    assert id_of(cedar.join(*listen).ready()) == id_of(nodes["cedar"])
     assert id_of(waiting.ready()) == id_of(nodes["birch"])
-    eventually(lambda: len(ash.live_voters()) == 3, waiting)
+    eventually(lambda: birch.live_voters() == {"birch", "cedar"}, waiting)
 
 
 @pytest.mark.parametrize("fault", ["full", "read-only"])
