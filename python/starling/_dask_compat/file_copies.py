@@ -1,8 +1,8 @@
 """Notices that a worker's copy of a local file differs from the one for which its read was planned.
 
-Each task that reads a local file carries the size that the client saw, in a form that earlier releases ignore. A read of
-byte ranges or row groups fails on a shorter file. Any other difference goes to the clients as a warning, which only the
-client that has planned the read shows, and only if it is on another machine: a file may grow while it is read.
+Each task that reads a local file carries the size that the client saw, in a form that earlier releases ignore. A read
+of byte ranges or row groups fails on a shorter file. Any other difference goes to the clients as a warning, which only
+the client that has planned the read shows, and only if it is on another machine: a file may grow while it is read.
 """
 
 from __future__ import annotations
@@ -197,7 +197,8 @@ def check_parquet_parts(filesystem: Any, parts: Any) -> None:
     """For the argument of one task."""
     if _is_local(filesystem):
         for part in _pieces(parts):
-            path, row_groups, *_ = (*part["piece"], None)
+            piece = part["piece"]
+            path, row_groups = piece[0], piece[1] if len(piece) > 1 else None
             _check(path, part.get(_SIZE), is_part=row_groups not in (None, [None]))
 
 

@@ -17,11 +17,11 @@ from starling import _fallbacks, errors
 from starling._core.durations import deadline
 from starling._core.rpc_request import RpcRequest
 from starling._core.session import Session
-from starling._protocol import event_format
 from starling._dask_compat import file_copies
+from starling._protocol import event_format
 from starling._protocol.bundle_format import NOTICE_TOPIC
-from starling._protocol.error_format import CONTROL_ESCAPES
 from starling._protocol.call_format import StandIn
+from starling._protocol.error_format import CONTROL_ESCAPES
 
 Event: TypeAlias = tuple[float, Any]
 """A Unix timestamp and a message."""

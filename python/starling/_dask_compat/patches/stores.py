@@ -35,7 +35,9 @@ def _held_file(method: str, parameters: str) -> Patch:
 
 
 def _file_copies(target: str, reason: str, parameters: str | None, after: str | None = None) -> Patch:
-    consequence = "a worker's copy of a local file may differ from the client's without an error or a warning, as on Dask"
+    consequence = (
+        "a worker's copy of a local file may differ from the client's without an error or a warning, as on Dask"
+    )
     return Patch(target, reason, consequence, parameters, after=after)
 
 
@@ -149,7 +151,9 @@ ROWS: Final[dict[str, Patch]] = {
     "open_file_size": _file_copies(f"{_OPEN_FILE}.__init__", _NOTES_SIZE, "self, fs, path, mode", "fsspec"),
     "open_file_pickle": _file_copies(f"{_OPEN_FILE}.__reduce__", _SENDS_SIZE, "self", "fsspec"),
     "open_file_check": _file_copies(f"{_OPEN_FILE}.__enter__", _CHECKS_SIZE, "self", "fsspec"),
-    "block_size_check": _file_copies(_READ_BYTES, _CHECKS_SIZE, "lazy_file, off, bs, delimiter")._replace(in_place=True),
+    "block_size_check": _file_copies(_READ_BYTES, _CHECKS_SIZE, "lazy_file, off, bs, delimiter")._replace(
+        in_place=True
+    ),
     "avro_size_check": _file_copies("dask.bag.avro:read_chunk", _CHECKS_SIZE, "fobj, ..."),
     "parquet_sizes": _file_copies(f"{_PARQUET_READS}:ReadParquetFSSpec", _NOTES_SIZE, None)._replace(
         uses=(f"{_PARQUET_READS}:ReadParquetFSSpec._plan", f"{_PARQUET_READS}:ReadParquetFSSpec._dataset_info")

@@ -5,11 +5,9 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
-import time
 from collections.abc import Callable, Hashable, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from starling._client import everywhere
 from starling._core import addresses
 from starling._diagnostics import versions
 from starling._frames.decline import require
@@ -80,14 +78,7 @@ class FileInspector:
             with contextlib.suppress(OSError):
                 stat = os.stat(path)
                 files.append((path, stat.st_size, (stat.st_ino, stat.st_ctime_ns)))
-        tasks = everywhere.start(client._session, everywhere.pickle_call(_has_other_size, (files,), {}), asked)
-        deadline = time.monotonic() + _COMPARISON_TIMEOUT_S
-        answered = {}
-        for address, task in tasks.items():
-            with contextlib.suppress(TimeoutError):
-                task.wait(max(deadline - time.monotonic(), 0))
-                answered[address] = task
-        return list(everywhere.results(client._session, answered, on_error="ignore").values())
+        return client._ask_workers(asked, _has_other_size, files, timeout=_COMPARISON_TIMEOUT_S)
 
     def can_run_tasks(self) -> bool:
         """False if tasks would wait for a worker with this version of Python, which queries do not need."""

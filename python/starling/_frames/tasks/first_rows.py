@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import contextlib
 import copy
-import sys
 import io
 import json
+import sys
 from collections.abc import Callable
 from typing import Any, Final
 

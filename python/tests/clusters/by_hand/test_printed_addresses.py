@@ -28,7 +28,10 @@ while True:
 
 def link_hosts(machine: Machine, address: str) -> set[str]:
     """Of the links of the command and of a client."""
-    command, program = machine.starling("dashboard", "--join", address), machine.python("print(client.dashboard_link)", address)
+    command, program = (
+        machine.starling("dashboard", "--join", address),
+        machine.python("print(client.dashboard_link)", address),
+    )
     links = [process.line_with("http://") for process in (command, program)]
     return {link.removeprefix("http://").partition(":8787/")[0] for link in links}
 
@@ -57,13 +60,18 @@ def test_a_node_on_loopback_gives_other_machines_no_command(lab: Lab) -> None:
 
 
 def test_workers_with_only_ipv6_exchange_data_directly(lab: Lab) -> None:
-    ash, birch, cedar = (lab.machine(name, f"fd07::{index}") for index, name in enumerate(["ash", "birch", "cedar"], 11))
+    ash, birch, cedar = (
+        lab.machine(name, f"fd07::{index}") for index, name in enumerate(["ash", "birch", "cedar"], 11)
+    )
     address = ash.starling("--role", "scheduler").line_with(" is ready").split()[-1]
     for machine in (birch, cedar):
-        machine.starling("--join", address, "--threads", "1", *WITH_PYTHON).says(f"listening on /ip6/{machine.address}/")
+        machine.starling("--join", address, "--threads", "1", *WITH_PYTHON).says(
+            f"listening on /ip6/{machine.address}/"
+        )
     program = """
         client.wait_for_workers(2)
-        print(client.submit(len, client.submit(__import__("os").urandom, 8_000_000, workers="birch"), workers="cedar").result())
+        data = client.submit(__import__("os").urandom, 8_000_000, workers="birch")
+        print(client.submit(len, data, workers="cedar").result())
     """
     assert "8000000" in birch.python(program, address).succeeds()
     counters = ash.start("grep", "eth0", "/proc/net/dev").succeeds()

@@ -81,7 +81,8 @@ def test_a_voter_keeps_its_vote_beside_a_scheduler_and_on_another_port(lab: Lab)
     ash, birch, _ = lab.machines
     for node in nodes.values():
         node.kill()
-    squatter = f"import socket, time; s = socket.create_server(('', {port_of(nodes['birch'])})); print('bound'); time.sleep(600)"
+    port = port_of(nodes["birch"])
+    squatter = f"import socket, time; s = socket.create_server(('', {port})); print('bound'); time.sleep(600)"
     birch.start(WITH_PYTHON[1], "-uc", squatter).says("bound")
     scheduler = ash.starling("--role", "scheduler").says("waiting for")
     voter = birch.join().ready()
@@ -154,7 +155,8 @@ def test_without_a_writable_home_a_node_is_a_worker_and_a_voter_does_not_run(lab
     nodes = lab.start_voters("ash", "birch", "cedar")
     birch, elm = lab.machines[1], lab.machine("elm")
     make_read_only = f"mount -o remount,bind,ro {lab.home}"
-    fill = f"mount -t tmpfs -o size=32k home {lab.home}; cp -a {elm.files}/. {lab.home}; cat /dev/zero > {lab.home}/big || true"
+    fill = f"mount -t tmpfs -o size=32k home {lab.home}; cp -a {elm.files}/. {lab.home}; "
+    fill += f"cat /dev/zero > {lab.home}/big || true"
     elm.sh(fill if fault == "full" else make_read_only)
     assert elm.join().says("only as a worker").line_with(" is ready").startswith("worker ")
     nodes["birch"].kill()
