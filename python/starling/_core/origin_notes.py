@@ -29,7 +29,7 @@ def add_note(
     # Only the key of a block or a partition says more than the traceback, and `KilledWorker` names its task.
     if place is None and (not isinstance(key, tuple) or isinstance(error, (KilledWorker, ProcessEnded))):
         # An error of the system, such as a missing file, depends on the machine.
-        if not (worker and isinstance(error, OSError)):
+        if not (worker and isinstance(error, OSError) and (error.errno or isinstance(error, FileNotFoundError))):
             return None
         details = []
     else:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
+import sys
 from collections.abc import Callable, Iterator
 from stat import S_ISREG
 from typing import Any, Final, NamedTuple
@@ -170,9 +171,9 @@ def _pieces(parts: Any) -> Iterator[dict[str, Any]]:
             yield part
 
 
-def _add_sizes_to_plans(read_class: Any) -> None:
+def _add_sizes_to_plans(original: Any) -> None:
     """`_plan` is a property or a cached one, depending on Dask's release."""
-    original = vars(read_class)["_plan"]
+    read_class = sys.modules["dask.dataframe.dask_expr.io.parquet"].ReadParquetFSSpec
 
     def plan_with_sizes(read: Any) -> Any:
         plan = original.__get__(read, read_class)

@@ -155,8 +155,8 @@ ROWS: Final[dict[str, Patch]] = {
         in_place=True
     ),
     "avro_size_check": _file_copies("dask.bag.avro:read_chunk", _CHECKS_SIZE, "fobj, ..."),
-    "parquet_sizes": _file_copies(f"{_PARQUET_READS}:ReadParquetFSSpec", _NOTES_SIZE, None)._replace(
-        uses=(f"{_PARQUET_READS}:ReadParquetFSSpec._plan", f"{_PARQUET_READS}:ReadParquetFSSpec._dataset_info")
+    "parquet_sizes": _file_copies(f"{_PARQUET_READS}:ReadParquetFSSpec._plan", _NOTES_SIZE, None)._replace(
+        uses=(f"{_PARQUET_READS}:ReadParquetFSSpec._dataset_info",)
     ),
     "parquet_size_check": _file_copies(f"{_PARQUET_READER}.__call__", _CHECKS_SIZE, "self, part"),
     "fragment_size": _file_copies(f"{_PARQUET_READS}:FragmentWrapper.__reduce__", _SENDS_SIZE, "self"),
