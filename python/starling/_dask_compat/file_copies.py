@@ -8,10 +8,11 @@ the client that has planned the read shows, and only if it is on another machine
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import functools
 import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from stat import S_ISREG
 from typing import Any, Final, NamedTuple
 
@@ -19,7 +20,7 @@ from starling._dask_compat import patching
 
 _SIZE: Final = "_starling_size"
 """The attribute of an `OpenFile` or a fragment, and the key of a Parquet part, with the planned size."""
-_HAS_SIZES: Final = "_starling_has_sizes"
+_SIZED_PLAN: Final = "_starling_plan"
 _PLANNED_MAX: Final = 500_000
 
 _planned: Final[set[int]] = set()
@@ -164,11 +165,9 @@ def _read_avro_range(original: Callable[..., Any], file: Any, *args: Any) -> Any
 # Parquet.
 
 
-def _pieces(parts: Any) -> Iterator[dict[str, Any]]:
-    """The parts of one partition that name a file. Another engine's may have any form."""
-    for part in parts if isinstance(parts, list) else [parts]:
-        if type(part) is dict and type(part.get("piece")) is tuple and type(part["piece"][0]) is str:
-            yield part
+def _names_file(part: Any) -> bool:
+    """Another engine's parts may have any form."""
+    return type(part) is dict and type(part.get("piece")) is tuple and type(part["piece"][0]) is str
 
 
 def _add_sizes_to_plans(original: Any) -> None:
@@ -176,28 +175,54 @@ def _add_sizes_to_plans(original: Any) -> None:
     read_class = sys.modules["dask.dataframe.dask_expr.io.parquet"].ReadParquetFSSpec
 
     def plan_with_sizes(read: Any) -> Any:
-        plan = original.__get__(read, read_class)
-        if _HAS_SIZES not in plan:
-            if not plan["empty"] and _is_local(read._dataset_info["fs"]):
-                _add_sizes(plan["parts"])
-            plan[_HAS_SIZES] = True
-        return plan
+        if _SIZED_PLAN not in vars(read):
+            vars(read)[_SIZED_PLAN] = _with_sizes(_Dataset(read._dataset_info, original.__get__(read, read_class)))
+        return vars(read)[_SIZED_PLAN]
 
     read_class._plan = property(plan_with_sizes)
 
 
-def _add_sizes(partitions: list[Any]) -> None:
+@dataclasses.dataclass(eq=False)
+class _Dataset:
+    """The reads that the optimizer derives from one `read_parquet` share its `info`, and so its sizes."""
+
+    info: dict[str, Any]
+    plan: dict[str, Any]
+
+    def __hash__(self) -> int:
+        return id(self.info)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _Dataset) and other.info is self.info and other.plan is self.plan
+
+
+@functools.lru_cache(maxsize=8)
+def _with_sizes(dataset: _Dataset) -> dict[str, Any]:
+    """A copy of the plan, since Dask names a read after its own."""
+    if dataset.plan["empty"] or not _is_local(dataset.info["fs"]):
+        return dataset.plan
     size_of = functools.cache(_size_of)
-    for parts in partitions:
-        for part in _pieces(parts):
-            path = part["piece"][0]
-            part[_SIZE] = _note_planned(path, size_of(path))
+
+    def with_size(part: Any) -> Any:
+        if isinstance(part, list):
+            return list(map(with_size, part))
+        if not _names_file(part):
+            return part
+        path = part["piece"][0]
+        return {**part, _SIZE: _note_planned(path, size_of(path))}
+
+    return {**dataset.plan, "parts": with_size(list(dataset.plan["parts"]))}
+
+
+def without_size(part: dict[str, Any]) -> dict[str, Any]:
+    """The part as Dask has planned it, which is how the journals of all releases know it."""
+    return {key: value for key, value in part.items() if key != _SIZE}
 
 
 def check_parquet_parts(filesystem: Any, parts: Any) -> None:
     """For the argument of one task."""
     if _is_local(filesystem):
-        for part in _pieces(parts):
+        for part in filter(_names_file, parts if isinstance(parts, list) else [parts]):
             piece = part["piece"]
             path, row_groups = piece[0], piece[1] if len(piece) > 1 else None
             _check(path, part.get(_SIZE), is_part=row_groups not in (None, [None]))

@@ -10,6 +10,7 @@ import dataclasses
 from collections.abc import Callable, Hashable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from starling._dask_compat import file_copies
 from starling._dask_compat.known_functions import Source, file_functions
 from starling._resume.dask_io import zarr_layout
 from starling._resume.dask_io.location import Location, NoStampError, submission, visible_name
@@ -137,7 +138,7 @@ def _read_parquet(job: JournalRun, call: BoundCall) -> FileAccess:
     parts = [getattr(part, "data", part) for part in (parts if isinstance(parts, list) else [parts])]
     paths = [piece if isinstance(piece := part["piece"], str) else piece[0] for part in parts]
     files = [Location.of(path, call.function.fs) for path in paths]
-    options = {**vars(call.function), "fs": None}
+    options, parts = {**vars(call.function), "fs": None}, list(map(file_copies.without_size, parts))
     return FileAccess((options, parts, *map(describe_location, files)), [_stamp(job, file) for file in files])
 
 
