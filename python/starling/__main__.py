@@ -34,7 +34,7 @@ scheduler and worker take the options of `dask scheduler` and `dask worker`.
 def main() -> None:
     """Runs the script, module or code given on the command line."""
     # The doctor examines the real `distributed`.
-    if sys.argv[1:] != ["--doctor"]:
+    if sys.argv[1:2] != ["--doctor"]:
         as_distributed()
     if sys.argv[1:] and sys.argv[1].startswith(("--resume", "--start-over", "--describe-journal")):
         from starling._resume import command
