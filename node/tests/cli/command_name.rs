@@ -103,14 +103,15 @@ fn error_hints_use_the_invoked_name() {
 }
 
 #[test]
-fn the_ready_line_uses_the_invoked_name_across_a_restart() {
+fn the_banner_uses_the_invoked_name_across_a_restart() {
     let args = ["--role", "scheduler", "--listen", LOOPBACK, "--no-data-dir", "--lifetime", "2s", "--lifetime-restart"];
     for name in NAMES {
         let alias = Alias::new(name);
         let scheduler = NodeProcess::start(alias.command(&args));
         for _ in 0..2 {
-            let ready = scheduler.wait_for_line("is ready");
-            assert!(ready.contains(&format!("run: {name} --join ")), "{ready}");
+            scheduler.wait_for_line("is ready");
+            let advice = scheduler.wait_for_line("also run here");
+            assert!(advice.contains(&format!("here: {name} --join ")), "{advice}");
         }
     }
 }
