@@ -14,6 +14,7 @@ class FailureKind(enum.Enum):
     SAVED_RESULT_LOST = "^a saved result can no longer be read"
     META_MISMATCH = "MetaMismatch"
     PARQUET_REFUSED = "Parquet error"
+    COPIES_DIFFER = "is not the same file on all nodes"
     CSV_BLOCK_UNREADABLE = r"cannot read block (?P<block>\d+) of (?P<source>\S+):"
     OTHER = ""
 

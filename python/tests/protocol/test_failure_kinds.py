@@ -81,6 +81,7 @@ def test_a_new_match_is_found(source: str) -> None:
             "RuntimeError: cannot read block 12 of read-a1: ValueError: x",
             (FailureKind.CSV_BLOCK_UNREADABLE, "read-a1", 12),
         ),
+        ("table t: /a.parquet is not the same file on all nodes: 9 bytes on the client", (FailureKind.COPIES_DIFFER,)),
         ("the task says that a saved result can no longer be read", (FailureKind.OTHER,)),
     ],
 )

@@ -24,7 +24,7 @@ use super::join_write::JoinWrite;
 use super::partition_file::PartitionFile;
 use super::storage::StorageRequest;
 use crate::read::csv::CsvTable;
-use crate::read::tables::{WorkingDirectory, find_exact, open_parquet, with_temporary_tables};
+use crate::read::tables::{WorkingDirectory, check_client_copies, find_exact, open_parquet, with_temporary_tables};
 use crate::settings::SessionSettings;
 use crate::sql::parameters::Parameters;
 use crate::sql::plan_text_in;
@@ -181,10 +181,12 @@ impl TemporaryTable {
             TemporaryTable::Locations { locations, options } => frames.provider(&source_of(locations, options)?).await,
             TemporaryTable::Parquet { prefix, paths, first_number, columns, schema_files } => {
                 let files = find_exact(state, frames.files(), prefix, paths).await?;
+                check_client_copies(&files)?;
                 Ok(Arc::new(open_parquet(state, files, *first_number, columns, schema_files.as_deref()).await?))
             }
             TemporaryTable::Csv { prefix, paths, schema, delimiter, nulls } => {
                 let files = find_exact(state, frames.files(), prefix, paths).await?;
+                check_client_copies(&files)?;
                 Ok(Arc::new(CsvTable::strict(frames.cluster(), files, read_schema(schema)?, *delimiter, nulls).await?))
             }
             TemporaryTable::Partitions { inputs: range, schema } => {

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import time
 import warnings
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -87,13 +85,3 @@ class RunMethods(ClientBase):
         """
         call = everywhere.pickle_call(function, args, kwargs)
         return everywhere.results(self._session, everywhere.start(self._session, call, workers))
-
-    def _ask_workers(self, workers: list[str], function: Callable[..., Any], *args: Any, timeout: float) -> list[Any]:
-        """The results of the calls that succeed in time."""
-        tasks = everywhere.start(self._session, everywhere.pickle_call(function, args, {}), workers)
-        deadline, answered = time.monotonic() + timeout, {}
-        for address, task in tasks.items():
-            with contextlib.suppress(TimeoutError):
-                task.wait(max(deadline - time.monotonic(), 0))
-                answered[address] = task
-        return list(everywhere.results(self._session, answered, on_error="ignore").values())

@@ -46,7 +46,7 @@ def _record_failure(plan: Plan, kind: FailureKind) -> bool:
     for table in (table for name, table in plan.translator.tables.items() if name in names):
         if kind is FailureKind.META_MISMATCH and isinstance(table, (PersistedTable, ParquetTasks)):
             failures.record_mismatch(table.expr._name, (field for field in table.fields if field.name in names))
-        elif kind is FailureKind.PARQUET_REFUSED and isinstance(table, FileTable):
+        elif kind in (FailureKind.PARQUET_REFUSED, FailureKind.COPIES_DIFFER) and isinstance(table, FileTable):
             has_new_refusal |= isinstance(table.source, NumberedFiles) and failures.record_refused_files(table.paths)
     return has_new_refusal
 

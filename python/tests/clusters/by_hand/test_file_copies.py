@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pandas as pd
@@ -54,7 +55,9 @@ print(json.dumps({"outcomes": outcomes, "warnings": shown}))
 def write_files(lab: Lab) -> None:
     for machine in lab.machines:
         for name, rows in ROWS.items():
-            frame = pd.DataFrame({"number": range(1000 if machine.name == "ash" else rows), "one": 1})
+            # A second worker's copies differ from the first one's too.
+            extra_rows = 100 if machine.name == "cedar" and name != "same" else 0
+            frame = pd.DataFrame({"number": range(1000 if machine.name == "ash" else rows + extra_rows), "one": 1})
             for suffix in ("", "-whole", "-text", "-lines"):
                 frame.to_csv(machine.files / f"{name}{suffix}.csv", index=False)
             for suffix in ("", "-whole", "-arrow"):
@@ -142,17 +145,23 @@ def test_each_client_gets_its_own_warning(lab: Lab) -> None:
 
 
 @pytest.mark.full_program
-def test_the_engine_leaves_differing_copies_to_python(lab: Lab) -> None:
-    ash, birch = lab.add("ash", "birch")
+@pytest.mark.parametrize("workers", [["birch"], ["birch", "cedar"]], ids=["from the client", "among workers"])
+def test_the_engine_leaves_differing_copies_to_python(lab: Lab, workers: list[str]) -> None:
+    ash, *others = lab.add("ash", *workers)
     write_files(lab)
     ash.starling("--role", "scheduler").ready()
-    birch.join(*WITH_PYTHON).ready()
+    for machine in others:
+        machine.join(*WITH_PYTHON).ready()
+    reads = {name: READS[name] for name in ("ranges", "row groups")}
+    for name, read in reads.copy().items():
+        own_file = read.replace("{}.csv", "{}-whole.csv").replace("{}.parquet", "{}-whole.parquet")
+        reads[f"persisted {name}"] = f"{own_file}.persist()"
     settings = PROGRAM.replace('"starling.native": "off"', '"starling.native-min-size": 0')
-    client = ash.python(f"READS, FILES = {READS!r}, {list(ROWS)!r}{settings}")
+    client = ash.python(f"READS, FILES = {reads!r}, {list(ROWS)!r}{settings}")
     client.succeeds()
     report = json.loads(client.line_with('{"outcomes"'))
-    for read in ("ranges", "row groups"):
-        assert "on birch" in report["outcomes"][f"{read} of short"]
-    for read in READS:
-        assert len(warnings_about(report, read, "long")) == 1, read
-        assert (report["outcomes"][f"{read} of same"], warnings_about(report, read, "same")) == (1000, [])
+    for read in reads:
+        assert "and its read was planned for" in report["outcomes"][f"{read} of short"]
+        assert report["outcomes"][f"{read} of same"] == 1000
+    warned = [Path(warning.split(" has ")[0]).name for warning in report["warnings"] if "/long" in warning]
+    assert sorted(warned) == ["long-whole.csv", "long-whole.parquet", "long.csv", "long.parquet"], report["warnings"]

@@ -59,6 +59,19 @@ pub(crate) async fn find_exact(
     stream::iter(lookups).buffered(FILE_CONCURRENCY).try_collect().await
 }
 
+/// Fails if this machine has one of these files in another size than the workers. Dask has planned its tasks from this
+/// machine's copies, so the Python package, which recognizes the message, runs those instead. The call blocks.
+pub(crate) fn check_client_copies(files: &[ExactFile]) -> Result<(), DataFusionError> {
+    for file in files.iter().filter_map(|file| file.on_disk.as_ref()) {
+        let Ok(metadata) = std::fs::metadata(&file.path) else { continue };
+        if metadata.is_file() && metadata.len() != file.size() {
+            let sizes = format!("{} bytes on the client, {} bytes on the workers", metadata.len(), file.size());
+            return Err(plan_datafusion_err!("{} is not the same file on all nodes: {}", file.path, sizes));
+        }
+    }
+    Ok(())
+}
+
 /// The table of these Parquet files, whatever their names are. With `first_number` it also has the column
 /// [`FILE_NUMBER_COLUMN`], which counts the files from there. Each of `columns` has one value for each file. With
 /// `schema_files`, only the files with these indices are read for the schema.

@@ -38,7 +38,7 @@ use starling_files::paths::canonical_url;
 
 use self::discovery::ResolvedSource;
 pub(crate) use self::file_kind::FileKind;
-pub(crate) use self::file_list::{ExactFile, find_exact, open_parquet};
+pub(crate) use self::file_list::{ExactFile, check_client_copies, find_exact, open_parquet};
 pub(crate) use self::file_table::{Declaration, FileTable};
 pub(crate) use self::insert::Insertion;
 use self::lake::LakeTable;

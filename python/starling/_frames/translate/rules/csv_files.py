@@ -81,7 +81,6 @@ def _open_table(inspector: FileInspector, read: CsvRead, dtypes: dict[Any, Dtype
     """The files, and the SQL for each of these columns that the engine can parse."""
     paths, delimiter, nulls = _require_local_files(read), _require_delimiter(read), _require_nulls(read)
     _require_same_files(inspector, read)
-    inspector.require_same_copies(paths)
     names = _require_names(read.header, delimiter)
     # With one column, a line of spaces is blank for pandas, and a value for the engine.
     require(len(names) > 1, "CSV with one column")

@@ -184,7 +184,6 @@ def _scan(translate: Translator, origin: Expr, expr: Expr, buckets: Sequence[Seq
             dataset = _Dataset(translate, expr)
             nulls = {name for name, has_nulls in dataset.footers.has_nulls if has_nulls}
             if not (translate.has_fallen_back(fallback) or failures.has_refused_files(dataset.paths)):
-                translate.inspector.require_same_copies(dataset.paths)
                 frame = _scan_files(translate, origin, expr, buckets, dataset)
                 return frame.map_values(functools.partial(_with_fallback, fallback))
     return scan_by_tasks(translate, origin, expr, buckets, nulls)
