@@ -41,7 +41,10 @@ pub(super) fn retire(options: &RetireOptions) -> Result<(), CliError> {
         cluster.shutdown().await;
         match moved {
             Ok(moved) => print(format_args!("{names} left; {moved} outputs were moved before")),
-            Err(ClientError::NotDone { moved: 0, problem }) => Err(CliError::NotRetired(problem)),
+            Err(ClientError::NotDone { moved: 0, problem }) => {
+                let advice = advice_to_end(&options.workers, &nodes).unwrap_or_default();
+                Err(CliError::NotRetired(problem + &advice))
+            }
             Err(error) => Err(error.into()),
         }
     })
@@ -55,10 +58,23 @@ fn names_all(names: &[String], nodes: &[MemberStatus]) -> bool {
         if matching.is_empty() && !name.is_empty() {
             matching = nodes.iter().filter(|member| member.node.has_prefix(name)).collect();
         }
+        // A scheduler and the worker on its machine have the same name by default. It then means the worker.
+        if matching.len() > 1 {
+            matching.retain(|member| member.role != Role::Scheduler);
+        }
         let [named] = matching[..] else { return false };
         unnamed.retain(|member| member.node != named.node);
     }
     unnamed.is_empty()
+}
+
+/// How to end the cluster, if the names leave out only schedulers.
+fn advice_to_end(names: &[String], nodes: &[MemberStatus]) -> Option<String> {
+    let (schedulers, workers): (Vec<_>, Vec<_>) =
+        nodes.iter().cloned().partition(|member| member.role == Role::Scheduler);
+    let ids: Vec<String> = schedulers.iter().map(|member| member.node.to_string()).collect();
+    let advice = format!("; to end the cluster, retire it together with each scheduler: {}", ids.join(" "));
+    names_all(names, &workers).then_some(advice)
 }
 
 #[cfg(test)]

@@ -73,6 +73,17 @@ def test_the_only_node_that_may_lead_is_retired_only_with_all_others(lab: Lab) -
     assert [first.exit_code(), worker.exit_code()] == [0, 0]
 
 
+def test_the_last_worker_leaves_together_with_its_scheduler(lab: Lab) -> None:
+    ash, birch = lab.add("ash", "birch")
+    nodes = [ash.starling("--role", "scheduler").ready(), ash.join().ready(), birch.join().ready()]
+    retire(birch, "birch").succeeds()
+    nodes[2].succeeds()
+    # The name is that of the scheduler too.
+    _, scheduler_id = retire(birch, "ash").fails().split("together with each scheduler: ")
+    retire(birch, "ash", scheduler_id.strip()).succeeds()
+    assert [(node.exit_code(), warnings_of(node)) for node in nodes] == [(0, [])] * 3
+
+
 def test_retiring_all_nodes_keeps_the_votes(lab: Lab) -> None:
     nodes = lab.start_voters("ash", "birch", "cedar")
     _, birch, cedar = lab.machines
