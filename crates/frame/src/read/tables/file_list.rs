@@ -63,10 +63,11 @@ pub(crate) async fn find_exact(
 /// machine's copies, so the Python package, which recognizes the message, runs those instead. The call blocks.
 pub(crate) fn check_client_copies(files: &[ExactFile]) -> Result<(), DataFusionError> {
     for file in files.iter().filter_map(|file| file.on_disk.as_ref()) {
-        let Ok(metadata) = std::fs::metadata(&file.path) else { continue };
+        let path = &file.path;
+        let Ok(metadata) = std::fs::metadata(path) else { continue };
         if metadata.is_file() && metadata.len() != file.size() {
             let sizes = format!("{} bytes on the client, {} bytes on the workers", metadata.len(), file.size());
-            return Err(plan_datafusion_err!("{} is not the same file on all nodes: {}", file.path, sizes));
+            return Err(plan_datafusion_err!("{path} is not the same file on all nodes: {sizes}"));
         }
     }
     Ok(())
