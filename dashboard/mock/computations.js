@@ -1,10 +1,12 @@
 // The computations of a mock's Python clients. Markup in their strings must stay text.
 
+const FIRST_JOB = 1_576_326_952;
 const TASKS = 400;
 const TASKS_PER_SECOND = 2;
 
 const FINISHED = {
   client: "notebook",
+  job: null,
   is_stale: false,
   kind: "compute",
   seconds: 3.2,
@@ -30,6 +32,7 @@ const FAILED = {
   error: {
     type: "ValueError",
     message: "<img src=x> is no gain",
+    note: "Raised in calibrate, on block (7,) = [700:800], from <img src=y>.nc",
     traceback: [
       { file: "/home/ada/projects/satellites/calibration/<b>analysis</b>.py", line: 12, function: "<module>" },
       { file: "sensors.py", line: 31, function: "calibrate" },
@@ -46,7 +49,7 @@ export function computations(scenario, now_ms, started_ms) {
     return { ...FINISHED, number, name: `In[${number}]:1`, at_ms, started_ms: at_ms - 3_200, ...fields };
   };
   return [
-    running(now_ms, started_ms - 20_000),
+    { ...running(now_ms, started_ms - 20_000), job: scenario === "notebook" ? FIRST_JOB : null },
     past(1, 90, { client: "killed", name: "nightly.py:40", outcome: "running", is_stale: true, finished_tasks: 12, is_exact: false, functions: [] }),
     past(8, 30, { outcome: "cancelled", kind: "sql", tasks: null, finished_tasks: null, failed_tasks: null, functions: [] }),
     ...[7, 6, 5, 4, 3].map((number) => past(number, 80 - 5 * number, {})),

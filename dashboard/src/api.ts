@@ -28,6 +28,8 @@ export interface ClientComputation {
   client: string;
   is_stale: boolean;
   number: number;
+  /** That of its client, if its tasks were counted. */
+  job: number | null;
   name: string;
   kind: string;
   started_ms: number;
@@ -52,6 +54,8 @@ export interface FunctionTime {
 export interface ErrorSummary {
   type: string;
   message: string;
+  /** Starling's note on the function, its block or partition, and its file. */
+  note: string | null;
   traceback: { file: string; line: number | null; function: string }[];
 }
 

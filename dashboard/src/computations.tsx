@@ -134,6 +134,7 @@ function Traceback({ error }: { error: ErrorSummary }) {
     <pre>
       {lines.length > 0 && `Traceback (most recent call last):\n${lines.join("")}`}
       <b>{error.message ? `${error.type}: ${error.message}` : error.type}</b>
+      {error.note && `\n${error.note}`}
     </pre>
   );
 }

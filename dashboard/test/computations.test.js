@@ -19,10 +19,17 @@ test("a running computation has its line, a bar that advances, and its functions
   assert.deepEqual(errors, []);
 });
 
+test("the job of a running computation does not draw it again", async (context) => {
+  const { page } = await open(context, "notebook");
+  const job = page.locator(".jobs > li", { hasText: "runs 1 computation above" });
+  await job.waitFor();
+  assert.equal(await job.locator(".progress").count(), 0);
+});
+
 test("a failed computation is red, and its traceback stays text", async (context) => {
   const { page } = await open(context, "notebook");
   const row = rowOf(page, "<b>analysis</b>.py:12");
-  assert.match(await row.locator("pre").innerText(), /line 12, in <module>\n {2}File "sensors.py", line 31, in calibrate\nValueError: <img src=x> is no gain$/);
+  assert.match(await row.locator("pre").innerText(), /line 12, in <module>\n {2}File "sensors.py", line 31, in calibrate\nValueError: <img src=x> is no gain\nRaised in calibrate, on block .*, from <img src=y>.nc$/);
   assert.equal(await row.evaluate((row) => getComputedStyle(row).borderLeftColor), "rgb(198, 47, 29)");
   assert.equal(await page.locator("main img").count(), 0);
 });

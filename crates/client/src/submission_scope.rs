@@ -16,7 +16,10 @@ tokio::task_local! {
 pub trait SubmissionListener: Send + Sync {
     /// Called after a call was queued, without any lock of the client. `name` is its label, or else its function's
     /// name. It must not block.
-    fn on_submit(&self, task: TaskId, name: &str);
+    fn on_submit(&self, task: TaskId, name: &str, inputs: &[TaskId]);
+
+    /// The same for an input set, which never runs.
+    fn on_submit_input_set(&self, set: TaskId, members: &[TaskId]);
 }
 
 /// A listener for submissions, which it does not keep alive. The default has none.

@@ -44,9 +44,10 @@ fn task() -> TaskId {
 fn failed_computation() -> Value {
     let function = json!({"name": "count", "tasks": 3, "finished_tasks": 1, "seconds": 0.5});
     let frame = json!({"file": "analysis.py", "line": 4, "function": "count"});
-    let error = json!({"type": "OSError", "message": "no such file", "traceback": [frame]});
+    let error =
+        json!({"type": "OSError", "message": "no such file", "note": "Raised on partition 2", "traceback": [frame]});
     json!({
-        "number": 1, "name": "analysis.py:12", "kind": "compute", "started_ms": 1, "seconds": 1.5,
+        "number": 1, "job": 7, "name": "analysis.py:12", "kind": "compute", "started_ms": 1, "seconds": 1.5,
         "outcome": "failed", "tasks": 3, "finished_tasks": 1, "failed_tasks": 1, "is_exact": true,
         "seconds_left": null, "functions": [function], "error": error
     })

@@ -20,7 +20,7 @@ use starling_runtime::os;
 use tokio::net::UnixDatagram;
 
 use crate::worker::PythonWorker;
-use crate::{native_calls, store_traffic};
+use crate::{native_calls, start_up, store_traffic};
 
 /// The maximum size of a batch of messages that is logged at once.
 const BATCH_BYTES_MAX: usize = 256 * 1024;
@@ -38,6 +38,7 @@ pub(crate) enum Message {
     Log(LogLine),
     NativeCalls(native_calls::Report),
     StoreTraffic(store_traffic::Report),
+    Imports(start_up::ImportReport),
     /// Requests an acknowledgement with this number once all earlier messages are logged.
     Flush(u64),
 }
@@ -106,6 +107,7 @@ async fn serve(socket: UnixDatagram, node: CurrentNode, process: u32) {
                 Ok(Message::Log(line)) => worker.log.push(line),
                 Ok(Message::NativeCalls(report)) => worker.native_calls.receive(&node, report),
                 Ok(Message::StoreTraffic(report)) => worker.store_traffic.receive(&node, &report),
+                Ok(Message::Imports(report)) => worker.start_up.receive(report),
                 Ok(Message::Flush(number)) => flush = Some(number),
                 Err(error) => tracing::warn!(%error, "an event of a Python process cannot be read"),
             }

@@ -88,6 +88,11 @@ impl NativeCalls {
         number
     }
 
+    /// True if this is the number of the process that has these jobs.
+    pub(crate) fn is_process(&self, number: u64, jobs: &Arc<TaskJobs>) -> bool {
+        self.state.lock().processes.get(&number).is_some_and(|known| known.as_ptr() == Arc::as_ptr(jobs))
+    }
+
     /// The job of a task that a report names.
     pub(crate) fn job_of(&self, process: u64, task: u64) -> Option<JobId> {
         self.state.lock().job_of(process, task)

@@ -57,6 +57,8 @@ pub(crate) enum Request {
     PublishNativeCalls { job: JobId },
     /// Asks for the job's calls that the worker is finishing. The value is their JSON list. Since protocol 14.
     FinishingCalls { job: JobId },
+    /// Asks for the start-up times of the job's latest tasks. The value is their JSON list. Since protocol 15.
+    StartUpTimes { job: JobId },
 }
 
 impl Request {
@@ -121,6 +123,10 @@ fn execute(node: &CurrentNode, request: Request) -> Result<Answer, HostError> {
         Request::FinishingCalls { job } => {
             let calls = serde_json::json!(crate::finishing::list(host?, &worker, job)).to_string();
             return Ok(Answer::Returned { value: PyValue::of(calls.into()), is_dropped: false });
+        }
+        Request::StartUpTimes { job } => {
+            let times = serde_json::json!(worker.start_up.of_job(job)).to_string();
+            return Ok(Answer::Returned { value: PyValue::of(times.into()), is_dropped: false });
         }
         Request::RetireProcesses => host?.retire_all(&worker),
         Request::PluginsChanged => worker.plugins.invalidate(),

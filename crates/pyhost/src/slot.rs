@@ -207,6 +207,7 @@ impl Slot {
         let mut hello = crate::worker::describe_local_worker(node);
         hello["protocol"] = json!(PROTOCOL);
         hello["counts_steps"] = json!(true);
+        hello["takes_import_times"] = json!(true);
         hello["overlaps_tasks"] = json!(true);
         hello["finishes_calls"] = json!(true);
         hello["finishes_writes"] = json!(true);
@@ -403,6 +404,11 @@ impl Slot {
     /// For a process that has exited: true if it has not claimed the current, prefetched task.
     pub(crate) fn has_exited_before_task(&self) -> bool {
         self.queue.as_ref().is_some_and(|queue| matches!(queue.close(), Ok(Some(_))))
+    }
+
+    /// The number by which the process knows the current task, or the last one.
+    pub(crate) fn task_number(&self) -> u64 {
+        self.task
     }
 
     pub(crate) fn siblings(&self) -> Option<SiblingGroup> {
@@ -631,7 +637,9 @@ impl Slot {
                     return Ok(Some(frame));
                 }
                 Received::Frame(frame) => self.route(frame)?,
-                Received::TimedOut if self.task == 0 && started_at.elapsed() > START_TIMEOUT => {
+                Received::TimedOut
+                    if self.task == 0 && started_at.elapsed() > START_TIMEOUT && !crate::debugger::is_attached() =>
+                {
                     return Err(HostError::Protocol(format!("nothing in its first {} s", START_TIMEOUT.as_secs())));
                 }
                 Received::TimedOut if deadline.is_some_and(|deadline| Instant::now() >= deadline) => return Ok(None),

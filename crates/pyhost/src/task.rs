@@ -2,14 +2,16 @@
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use starling_client::CurrentNode;
 use starling_core::failure::FailureCause;
-use starling_runtime::executor::{Cancellation, current_task};
+use starling_runtime::executor::{Cancellation, current_task, preparing};
 use starling_runtime::parts::Parts;
 use starling_runtime::task::{Call, Entries, Future, Linked, TaskArgs, TaskDef, inventory};
 use starling_runtime::value::{Encoded, Value};
 
+use crate::debugger;
 use crate::error::HostError;
 use crate::inputs::share_received;
 use crate::outcome::Outcome;
@@ -116,8 +118,9 @@ fn run(args: &mut TaskArgs) -> TaskResult {
     }
 }
 
-/// Converts the outcome of a task to its result, and returns its slot to the pool.
-fn finish(outcome: Outcome, slot: Slot, host: &PythonHost) -> TaskResult {
+/// Converts the outcome of a task to its result, and returns its slot to the pool. It has `waited` so long to start.
+fn finish(outcome: Outcome, slot: Slot, host: &PythonHost, waited: Duration) -> TaskResult {
+    slot.process().worker.start_up.record(&slot, waited);
     let result = match outcome {
         Outcome::Returned(value) => match Reference::of(&value) {
             Some(reference) => reference.pin(value, &slot).map_err(HostError::into_cause),
@@ -173,7 +176,7 @@ fn run_prefetched(args: &mut TaskArgs) -> Result<ControlFlow<TaskResult, Process
     let prefetched = current_task().and_then(|current| host.take_prefetched(current.task, current.attempt));
     let Some((mut slot, number)) = prefetched else { return Ok(ControlFlow::Continue(ProcessRequirement::Any)) };
     match slot.start_prefetched(number).and_then(|()| wait(&mut slot, Some(host), || arguments(args).ok())) {
-        Ok(outcome) => Ok(ControlFlow::Break(finish(outcome, slot, host))),
+        Ok(outcome) => Ok(ControlFlow::Break(finish(outcome, slot, host, Duration::ZERO))),
         Err(HostError::Ended { .. } | HostError::OverLimit(_)) if slot.has_exited_before_task() => {
             Ok(ControlFlow::Continue(ProcessRequirement::Any))
         }
@@ -190,6 +193,10 @@ fn wait(
     if sharing_host.is_some() {
         slot.refill_prefetch_queue()?;
     }
+    if debugger::is_attached() {
+        // This keeps restarting the task's timeout.
+        return preparing(|| slot.wait(sharing_host));
+    }
     speculation::wait(slot, sharing_host, arguments)
 }
 
@@ -198,6 +205,7 @@ fn run_in_slot(
     inputs: &[Arc<PyValue>],
     mut requirement: ProcessRequirement,
 ) -> Result<TaskResult, HostError> {
+    let began_at = Instant::now();
     let host = PythonHost::get()?;
     let node = CurrentNode::get().ok_or(HostError::NoPython)?;
     let _permit = host.acquire_permit()?;
@@ -246,10 +254,11 @@ fn run_in_slot(
             return Err(HostError::Cancelled);
         }
         let sharing_host = Some(host).filter(|_| requirement != ProcessRequirement::Isolated);
+        let waited = began_at.elapsed();
         let started = set_up.and_then(|()| slot.start(call, inputs, sharing_host));
         drop(admission);
         match started.and_then(|()| wait(&mut slot, sharing_host, || Some((Arc::clone(call), inputs.to_vec())))) {
-            Ok(outcome) => return Ok(finish(outcome, slot, host)),
+            Ok(outcome) => return Ok(finish(outcome, slot, host, waited)),
             Err(error) if reruns < RERUNS_MAX && pinned.is_none() => requirement = rerun_requirement(error, &slot)?,
             Err(error) => return Err(error),
         }

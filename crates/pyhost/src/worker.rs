@@ -23,6 +23,7 @@ use crate::pool::PythonHost;
 use crate::setup::{SetupLog, SetupProgress};
 use crate::shared_cores::SharedCores;
 use crate::speculation::SiblingGroups;
+use crate::start_up::StartUpTimes;
 use crate::store_traffic::StoreTraffic;
 
 /// The maximum number of concurrent out-of-band calls on a worker. Further calls wait.
@@ -38,6 +39,7 @@ pub(crate) struct PythonWorker {
     pub(crate) log: WorkerLog,
     pub(crate) native_calls: NativeCalls,
     pub(crate) store_traffic: StoreTraffic,
+    pub(crate) start_up: StartUpTimes,
     pub(crate) overlap: Overlap,
     pub(crate) finishing: FinishingCalls,
     pub(crate) siblings: SiblingGroups,
@@ -62,6 +64,7 @@ impl PythonWorker {
             log: WorkerLog::default(),
             native_calls: NativeCalls::default(),
             store_traffic: StoreTraffic::default(),
+            start_up: StartUpTimes::default(),
             overlap: Overlap::default(),
             finishing: FinishingCalls::default(),
             siblings: SiblingGroups::default(),

@@ -160,7 +160,7 @@ export function OverviewPage({ data }: { data: Overview }) {
             <Legend />
             <ul class="jobs">
               {jobs.sort(([a, one], [b, other]) => unfinished(other.counts) - unfinished(one.counts) || Number(b) - Number(a)).slice(0, 50).map(([id, job]) => (
-                <JobRow key={id} id={id} job={job} threads={threads} />
+                <JobRow key={id} id={id} job={job} threads={threads} computations={runningIn(id, computations ?? [])} />
               ))}
             </ul>
             {jobs.length > 50 && <p class="quiet">and {count(jobs.length - 50)} more, which have fewer tasks remaining</p>}
@@ -202,11 +202,19 @@ export function OverviewPage({ data }: { data: Overview }) {
   );
 }
 
-function JobRow({ id, job, threads }: { id: string; job: Job; threads: number }) {
+function runningIn(jobId: string, computations: ClientComputation[]): ClientComputation[] {
+  return computations.filter((computation) => isRunning(computation) && String(computation.job) === jobId);
+}
+
+/** A job whose running `computations` have their bars above has none of its own. */
+function JobRow({ id, job, threads, computations }: { id: string; job: Job; threads: number; computations: ClientComputation[] }) {
   const finished = done(job.counts, job);
   const todo = unfinished(job.counts);
   const total = finished + todo + job.counts.erred;
   const left = remaining(id, job);
+  const hasBars = computations.length === 0;
+  const ended = job.counts.erred > 0 ? `ended, ${count(job.counts.erred)} failed` : "done";
+  const state = todo === 0 ? ended : `${percent(finished, total)}: ${count(finished)} of ${count(total)}`;
   const functions = Object.entries(job.functions)
     .filter(([name, counts]) => unfinished(counts) > 0 && !queryOf(name))
     .slice(0, 6);
@@ -215,17 +223,17 @@ function JobRow({ id, job, threads }: { id: string; job: Job; threads: number })
       <div class="row">
         <a href={`#/job/${id}`}>{job.name || `Job ${id}`}</a>
         <span class="quiet">
-          {todo === 0 ? (job.counts.erred > 0 ? `ended, ${count(job.counts.erred)} failed` : "done") : `${percent(finished, total)}: ${count(finished)} of ${count(total)}`}
-          {todo > 0 && left !== undefined && `, about ${duration(left)} left`}
+          {hasBars ? state : `runs ${things(computations.length, "computation")} above`}
+          {hasBars && todo > 0 && left !== undefined && `, about ${duration(left)} left`}
           {job.is_detached ? ", detached" : job.has_client ? "" : ", its client has disconnected"}
         </span>
       </div>
-      <Progress counts={job.counts} done={finished} />
+      {hasBars && <Progress counts={job.counts} done={finished} />}
       <div class="quiet usage">
         {todo > 0 && `${precise(job.threads)} of ${things(threads, "thread")}, `}
         weight {count(job.weight)}, {duration(job.run_us)} of task time, job {id}
       </div>
-      {functions.length > 1 && (
+      {hasBars && functions.length > 1 && (
         <ul class="functions">
           {functions.map(([name, counts]) => (
             <li key={name}>

@@ -204,6 +204,9 @@ impl Cluster {
     #[doc(hidden)]
     pub fn submit_input_set<T>(&self, members: &[Future<T>]) -> Future<T> {
         let submitted = self.client.submit_input_set(members, self.priority);
+        if let (Ok(set), Some(listener)) = (&submitted, SubmissionScope::listener()) {
+            listener.on_submit_input_set(*set, &members.iter().map(Future::task).collect::<Vec<_>>());
+        }
         Future::new(submitted.unwrap_or_else(|error| self.client.fail(error)), self.source())
     }
 
@@ -237,8 +240,10 @@ impl Cluster {
     fn submit_in_scope(&self, parts: CallParts) -> TaskId {
         let Some(listener) = SubmissionScope::listener() else { return self.client.submit(parts, self.priority) };
         let (label, function) = (parts.label.clone(), parts.def.name);
+        let task_of = |input: &Input| if let Input::Future(future) = input { Some(future.task()) } else { None };
+        let inputs: Vec<TaskId> = parts.inputs.iter().filter_map(task_of).collect();
         let task = self.client.submit(parts, self.priority);
-        listener.on_submit(task, label.as_deref().unwrap_or(function));
+        listener.on_submit(task, label.as_deref().unwrap_or(function), &inputs);
         task
     }
 

@@ -16,11 +16,13 @@ pub struct Ancestor {
     pub label: String,
     /// True if the client knows that the task has finished, or that all its dependents among the ancestors have.
     pub is_finished: bool,
+    /// The tasks whose outputs it takes.
+    pub inputs: Vec<TaskId>,
 }
 
 impl JobClient {
     /// These tasks of the job and their transitive inputs, as far as they were sent. Scattered values and input sets never run,
-    /// and are left out.
+    /// and are left out. Each task comes before its inputs.
     pub(crate) fn ancestors(&self, tasks: &[TaskId]) -> Vec<Ancestor> {
         let wanted: FixedSet<u32> = tasks.iter().map(|task| task.index).collect();
         let state = self.lock();
@@ -36,7 +38,8 @@ impl JobClient {
             }
             if spec.kind != INPUT_SET {
                 let label = state.labels.text_of(spec.kind).unwrap_or_default().to_owned();
-                ancestors.push(Ancestor { task: spec.task, label, is_finished });
+                let inputs = spec.inputs.iter().map(|index| TaskId::new(spec.task.job, *index)).collect();
+                ancestors.push(Ancestor { task: spec.task, label, is_finished, inputs });
             }
         }
         ancestors

@@ -47,6 +47,8 @@ struct Message {
 struct Computation {
     /// Identifies it within its client.
     number: u64,
+    /// Its client's job. An earlier release does not send it, and neither the `note` of an error.
+    job: Option<u32>,
     name: String,
     kind: String,
     started_ms: u64,
@@ -74,6 +76,7 @@ struct ErrorSummary {
     #[serde(rename = "type")]
     type_name: String,
     message: String,
+    note: Option<String>,
     traceback: Vec<TracebackFrame>,
 }
 

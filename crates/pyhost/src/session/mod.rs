@@ -267,14 +267,14 @@ impl Session {
         };
         let record = CallRecord::of(number, &value, &inputs, &options);
         let cluster = self.cluster();
+        let scope = self.tallies.scope(&cluster, options.computation);
         let future = if options.is_input_set {
-            cluster.submit_input_set(&inputs)
+            scope.call(|| cluster.submit_input_set(&inputs))
         } else {
             let call = match options.actor.clone() {
                 Some(name) => actor::call(value, inputs, name),
                 None => task::call(value, inputs, options.part()),
             };
-            let scope = self.tallies.scope(&cluster, options.computation);
             let call = options.apply(self.requiring_python(call));
             self.completions.set_latest(number);
             scope.call(|| match is_silent {

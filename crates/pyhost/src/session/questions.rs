@@ -16,7 +16,7 @@ use super::coordination::SharedRequest;
 use super::logs::{self, TopicRequest};
 use super::scaling::{self, ScaleRequest};
 use super::shared_futures::ShareRequest;
-use super::{Session, debugging, metrics, plugins};
+use super::{ClientLocation, Session, debugging, metrics, plugins};
 use crate::address;
 use crate::cluster_shutdown;
 use crate::requests::Request;
@@ -84,6 +84,7 @@ pub(super) enum JsonRequest {
     Metrics { workers: Option<Vec<String>> },
     Inspect { workers: Vec<String>, query: Value },
     RestartWorkers { workers: Vec<String>, timeout: Option<f64> },
+    SetDebugger { is_attached: bool },
     Dependencies { tasks: Vec<u64> },
     Recreate { task: u64, of_cause: bool, collector: u64, call: Vec<u8> },
 }
@@ -142,6 +143,13 @@ impl Session {
             JsonRequest::Inspect { workers, query } => debugging::inspect(&cluster, workers, query).await,
             JsonRequest::RestartWorkers { workers, timeout } => {
                 debugging::restart_workers(&cluster, workers, timeout).await
+            }
+            JsonRequest::SetDebugger { .. } if self.location == ClientLocation::Task => {
+                Err("only the program that has started the workers can debug them".to_owned())
+            }
+            JsonRequest::SetDebugger { is_attached } => {
+                crate::debugger::set_attached(is_attached);
+                Ok(Value::Null)
             }
             JsonRequest::Dependencies { tasks } => Ok(self.dependencies(&self.futures(&tasks)?)),
             JsonRequest::Recreate { task, of_cause, collector, call } => {
@@ -274,7 +282,7 @@ impl Session {
 }
 
 /// Asks the nodes until all of them have spoken the protocol once.
-async fn all_nodes_speak<const PROTOCOL: u32>(cluster: &Cluster) -> bool {
+pub(super) async fn all_nodes_speak<const PROTOCOL: u32>(cluster: &Cluster) -> bool {
     #[derive(Default)]
     struct Support<const PROTOCOL: u32>(tokio::sync::OnceCell<()>);
 

@@ -14,6 +14,8 @@ use crate::value::PyValue;
 /// The size of a log. A task's client has a smaller one, since its worker has no memory to spare.
 const BYTES_MAX: usize = 16 << 20;
 const TASK_BYTES_MAX: usize = 1 << 20;
+/// The number of failures whose causes a log knows. A full one has fewer calls.
+const CAUSES_MAX: usize = 1 << 16;
 
 const NOT_AVAILABLE: &str = "the task cannot be recreated, since the client no longer has its call or an input: that \
     applies to old tasks, to arguments of 1 MiB or more, and to scattered values without a future; keep futures of the \
@@ -24,6 +26,8 @@ pub(super) struct CallLog {
     records: VecDeque<CallRecord>,
     nbytes: usize,
     bytes_max: usize,
+    /// The client's number of each of the latest failed tasks, and the task whose failure it has.
+    causes: VecDeque<(u64, TaskId)>,
 }
 
 #[derive(Clone)]
@@ -66,7 +70,7 @@ impl CallRecord {
 impl CallLog {
     pub(super) fn new(location: ClientLocation) -> CallLog {
         let bytes_max = if location == ClientLocation::Task { TASK_BYTES_MAX } else { BYTES_MAX };
-        CallLog { records: VecDeque::new(), nbytes: 0, bytes_max }
+        CallLog { records: VecDeque::new(), nbytes: 0, bytes_max, causes: VecDeque::new() }
     }
 
     pub(super) fn push(&mut self, record: CallRecord) {
@@ -77,6 +81,18 @@ impl CallLog {
         {
             self.nbytes -= oldest.nbytes();
         }
+    }
+
+    /// Lets the task that has caused a failure be recreated after the client has released the one with this number.
+    pub(super) fn note_failure(&mut self, number: u64, cause: TaskId) {
+        if self.causes.len() == CAUSES_MAX {
+            self.causes.pop_front();
+        }
+        self.causes.push_back((number, cause));
+    }
+
+    fn cause_of(&self, number: u64) -> Option<TaskId> {
+        self.causes.iter().rev().find(|(failed, _)| *failed == number).map(|(_, cause)| *cause)
     }
 
     fn get(&self, task: TaskId) -> Option<&CallRecord> {
@@ -110,7 +126,7 @@ impl Session {
     }
 
     /// Submits `call` under the number `collector`. Its inputs are those of a task, followed by that task's call. With
-    /// `of_cause`, the task is the one whose failure the given task has.
+    /// `of_cause`, the task is the one whose failure the given task has, which may have been released since.
     pub(super) async fn recreate(
         &self,
         task: u64,
@@ -118,10 +134,13 @@ impl Session {
         collector: u64,
         call: Vec<u8>,
     ) -> Result<(), String> {
-        let future = self.future(task).map_err(|failure| failure.text)?;
-        let task = match future.wait().await {
-            Err(ClientError::Failed(failure)) if of_cause => failure.task,
-            _ => future.task(),
+        let task = match self.future(task) {
+            Ok(future) => match future.wait().await {
+                Err(ClientError::Failed(failure)) if of_cause => failure.task,
+                _ => future.task(),
+            },
+            Err(_) if of_cause => self.calls.lock().cause_of(task).ok_or(NOT_AVAILABLE)?,
+            Err(failure) => return Err(failure.text),
         };
         let mut futures = self.held_futures();
         let (record, released) = {

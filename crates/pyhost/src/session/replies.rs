@@ -224,6 +224,9 @@ fn write_completions(
             Ok(None) => Reply::Ended { number },
             Err(error) => {
                 let failure = Failure::from(error);
+                if let ClientError::Failed(failed) = error {
+                    calls.lock().note_failure(number, failed.task);
+                }
                 // `KilledWorker` names the task that has killed its workers, which may be a dependency.
                 if let (ClientError::Failed(failed), reason::WORKERS_LOST | reason::PROCESS_ENDED) =
                     (error, failure.reason)

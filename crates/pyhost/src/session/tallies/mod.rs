@@ -3,21 +3,24 @@
 //! A task or query that names a computation's number creates its tally, and releasing that number drops it. Ends are
 //! counted from the task stream, and only when the client asks, so a short computation costs the cluster nothing.
 
+mod chains;
+mod start_ups;
 mod tally;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use starling_client::{Cluster, SubmissionListener, SubmissionScope, TaskRecording, WeakCluster};
-use starling_core::ids::{TaskId, Term};
+use starling_core::ids::{TaskId, Term, WorkerId};
 use starling_core::task_state::TaskState;
-use starling_core::task_stream::StreamPage;
+use starling_core::task_stream::{StreamPage, StreamWorker};
 use starling_runtime::task::{ClientError, Future};
 
-use self::tally::Tally;
+use self::start_ups::WorkerStartUps;
+use self::tally::{ClusterView, Tally};
 use crate::value::PyValue;
 
 /// The client keeps fewer. Beyond this number, the oldest tally is dropped.
@@ -26,6 +29,8 @@ const TALLIES_MAX: usize = 1_024;
 const RECORDED_TASKS_MIN: usize = 1_000;
 /// The size of the sample of assigned tasks, which tells what is running.
 const ASSIGNED_TASKS_MAX: u32 = 1_000;
+/// The number of workers that one report asks for start-up times. The next one goes on with the others.
+const ASKED_WORKERS_MAX: usize = 32;
 
 /// The tallies of a session.
 #[derive(Default)]
@@ -43,6 +48,11 @@ struct StreamPosition {
     next: u64,
     /// The highest `next` so far. It is higher only while earlier records are read again.
     reached: u64,
+    /// As of the latest page, like `workers`.
+    view: ClusterView,
+    workers: Vec<StreamWorker>,
+    /// The last one that was asked for start-up times.
+    asked_worker: Option<WorkerId>,
 }
 
 struct LiveTally {
@@ -73,14 +83,18 @@ impl LiveTally {
 }
 
 impl SubmissionListener for LiveTally {
-    fn on_submit(&self, task: TaskId, name: &str) {
+    fn on_submit(&self, task: TaskId, name: &str, inputs: &[TaskId]) {
         let mut tally = self.tally.lock();
-        tally.add(task, name);
+        tally.add(task, name, inputs);
         let is_large = tally.unfinished_count() >= RECORDED_TASKS_MIN;
         drop(tally);
         if is_large {
             self.start_recording();
         }
+    }
+
+    fn on_submit_input_set(&self, set: TaskId, members: &[TaskId]) {
+        self.tally.lock().add_input_set(set, members);
     }
 }
 
@@ -119,11 +133,11 @@ impl Tallies {
         position.next = 0;
         let live = self.open(cluster, number);
         let mut tally = live.tally.lock();
-        for ancestor in ancestors {
+        for ancestor in ancestors.into_iter().rev() {
             if ancestor.is_finished {
-                tally.add_finished(&ancestor.label);
+                tally.add_finished(ancestor.task, &ancestor.label);
             } else {
-                tally.add(ancestor.task, &ancestor.label);
+                tally.add(ancestor.task, &ancestor.label, &ancestor.inputs);
             }
         }
     }
@@ -139,11 +153,33 @@ impl Tallies {
             // A read subscribes the client, and only the end of a recording undoes that.
             tallies.iter().flatten().for_each(|live| live.start_recording());
             self.read_stream(cluster).await?;
+            self.subtract_start_ups(cluster, &tallies).await;
             let (tasks, _) = cluster.tasks_in(TaskState::Processing, Some(cluster.job()), ASSIGNED_TASKS_MAX).await?;
             assigned.extend(tasks.into_iter().map(|(task, _)| task));
         }
-        let reports = tallies.iter().map(|live| live.as_ref().map(|live| live.tally.lock().report(&assigned)));
-        Ok(json!(reports.collect::<Vec<_>>()))
+        let view = self.position.lock().await.view;
+        let report = |live: &Arc<LiveTally>| live.tally.lock().report(cluster.job(), view, &assigned);
+        Ok(json!(tallies.iter().map(|live| live.as_ref().map(report)).collect::<Vec<_>>()))
+    }
+
+    async fn subtract_start_ups(&self, cluster: &Cluster, tallies: &[Option<Arc<LiveTally>>]) {
+        // No read may add runs that are later than the answers.
+        let mut position = self.position.lock().await;
+        let due: BTreeSet<WorkerId> =
+            tallies.iter().flatten().flat_map(|live| live.tally.lock().workers_to_ask()).collect();
+        let mut due: Vec<WorkerId> = due.into_iter().collect();
+        if due.is_empty() {
+            return;
+        }
+        let asked_count = due.partition_point(|worker| Some(*worker) <= position.asked_worker);
+        due.rotate_left(asked_count);
+        due.truncate(ASKED_WORKERS_MAX);
+        position.asked_worker = due.last().copied();
+        let name_of = |id| position.workers.iter().find(|known| known.worker == id).map(|known| known.name.clone());
+        let named = due.into_iter().map(|worker| (worker, name_of(worker))).collect();
+        for WorkerStartUps { worker, start_ups_us } in start_ups::fetch(cluster, named).await {
+            tallies.iter().flatten().for_each(|live| live.tally.lock().subtract_start_ups(worker, &start_ups_us));
+        }
     }
 
     /// Counts the records up to the present end of the stream, for all tallies.
@@ -163,6 +199,8 @@ impl Tallies {
             tallies.iter().for_each(|live| live.count(&page, page.first > position.reached));
             position.next = page.first + page.records.len() as u64;
             position.reached = position.reached.max(position.next);
+            let threads = page.workers.iter().map(|worker| u64::from(worker.nthreads)).sum();
+            (position.view, position.workers) = (ClusterView { now_us: page.now.0, threads }, page.workers);
         }
         Ok(())
     }
