@@ -40,7 +40,7 @@ from starling._core.event_loop import awaitable
 from starling._core.key_scope import PrivateKeyScope
 from starling._core.session import Session
 from starling._dask_hooks import dask_config
-from starling._diagnostics import displays, stalls
+from starling._diagnostics import displays, scheduler_info, stalls
 from starling._diagnostics.events import Subscriptions
 from starling._distributed.refused import no_attribute
 from starling._frames import hooks as frame_hooks
@@ -252,6 +252,7 @@ class Client(
             of_dask = ("distributed.comm.", "distributed.scheduler.")
             settings = {key: value for key, value in settings.items() if not key.startswith(of_dask)}
         self._start(set_as_default)
+        scheduler_info.request_overview(self._session)
         # The client of a task would print on its worker, and a viewer may not read topics.
         is_of_task = self.cluster is None and self._session.before_waiting is not None
         if not is_of_task and not (isinstance(self._owned, Companion) and self._owned.is_viewer):
@@ -553,11 +554,14 @@ class Client(
     def __repr__(self) -> str:
         if self.status == "closed":
             return "<Client: closed. No scheduler connected>"
-        workers = self._select_workers(None)
+        known = scheduler_info.recall(self._session)
+        if "workers" not in known or "scheduler" not in known:
+            return "<Client: running>"
+        workers = known["workers"]
         limits = [worker["memory_limit"] for worker in workers]
         size = f"workers={len(workers)}, threads={sum(worker['nthreads'] for worker in workers)}"
         memory = f", memory={displays.format_size(sum(limits))}" if all(limits) else ""
-        return f"<Client: {self._describe_scheduler()['address']}, {size}{memory}>"
+        return f"<Client: {known['scheduler']['address']}, {size}{memory}>"
 
     def _repr_html_(self) -> str:
         if self.status == "closed":

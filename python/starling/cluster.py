@@ -465,7 +465,9 @@ class Cluster(event_loop.LoopOwner):
     def __repr__(self) -> str:
         if self.status == "closed":
             return f"<{type(self).__name__}: closed>"
-        threads = [worker["nthreads"] for worker in self._joined()]
+        if (workers := scheduler_info.recall(self._companion.session).get("workers")) is None:
+            return f"<{type(self).__name__}: {self.scheduler_address}>"
+        threads = [worker["nthreads"] for worker in workers]
         return f"<{type(self).__name__}: {self.scheduler_address}, {len(threads)} workers, {sum(threads)} threads>"
 
     # Shutdown.

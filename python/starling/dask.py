@@ -302,6 +302,8 @@ def _submit_lowered(
     """Submits the tasks that the keys need, and returns their futures. For `keeps_futures`, see :class:`TaskGraph`."""
     options, wanted = with_annotations(options), dict.fromkeys(flatten([lowered.keys]))
     refuse_postponed_writes(lowered.graph)
+    if client._session.program_watch is not None:
+        client._session.program_watch.check()
     if keeps_futures and not client._session.has_futures_of_writes:
         client._session.has_futures_of_writes = bool(writing_keys(lowered.graph))
     client._check_task_timeout(options.get("task_timeout") or lowered.annotations.get("task_timeout") or None)

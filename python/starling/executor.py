@@ -7,7 +7,9 @@ import functools
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
+from starling._core import seen_failures
 from starling._core.lazy_exports import lazy_exports
+from starling._core.seen_failures import SeenFailure
 from starling.future import Future
 
 if TYPE_CHECKING:
@@ -64,7 +66,7 @@ class ClientExecutor(concurrent.futures.Executor):
         if self._is_shut_down:
             raise RuntimeError("cannot schedule new futures after shutdown")
         future = self._client.submit(fn, *args, **{**self._options, **kwargs})
-        stdlib_future: concurrent.futures.Future[Any] = concurrent.futures.Future()
+        stdlib_future = _ExecutorFuture()
         self._pending.add(stdlib_future)
         stdlib_future.add_done_callback(functools.partial(self._on_done, future))
         future.add_done_callback(functools.partial(_copy_outcome, stdlib_future))
@@ -95,10 +97,34 @@ class ClientExecutor(concurrent.futures.Executor):
             concurrent.futures.wait(pending)
 
 
-def _copy_outcome(stdlib_future: concurrent.futures.Future[Any], future: Future) -> None:
+class _ExecutorFuture(concurrent.futures.Future[Any]):
+    """Its failure counts for `Client.debug` when the program asks for it, and not when it arrives."""
+
+    failure: SeenFailure | None = None
+
+    def result(self, timeout: float | None = None) -> Any:
+        try:
+            self.exception(timeout)
+            return super().result()
+        finally:
+            # As in the base class, the exception must not refer to itself through this frame.
+            del self
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        error = super().exception(timeout)
+        if self.failure is not None:
+            seen_failures.note(self.failure)
+        return error
+
+
+def _copy_outcome(stdlib_future: _ExecutorFuture, future: Future) -> None:
     if future.cancelled():
         stdlib_future.cancel()
     if stdlib_future.set_running_or_notify_cancel():
+        if (failure := future._task.failure) is not None:
+            raised = failure.exception(is_seen=False)
+            stdlib_future.failure = future._task.as_seen_failure(raised).without_inputs()
+            return stdlib_future.set_exception(raised)
         try:
             result = future._load()
         except BaseException as error:

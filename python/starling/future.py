@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import queue
+import sys
 import threading
 import types
 from collections import Counter, deque
@@ -13,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from starling import errors
 from starling._computations.entry_points import wait_with_bar
-from starling._core import event_loop, open_clients
+from starling._core import event_loop, open_clients, seen_failures, task_context
 from starling._core.callbacks import call_when_done, wait_for_callback
 from starling._core.client_base import ClientBase
 from starling._core.durations import deadline, seconds
@@ -26,6 +27,7 @@ from starling._protocol import serialization
 from starling._protocol.pinned_results import UnpicklableResultError
 
 if TYPE_CHECKING:
+    from starling._computations.iteration_bar import IterationBar
     from starling.client import Client
 
 called_back = wait_for_callback
@@ -94,7 +96,9 @@ class Future:
     @property
     def status(self) -> str:
         """`pending`, `finished`, `error`, `cancelled` or `lost`."""
-        return self._task.status
+        if (status := self._task.status) == ERROR:
+            seen_failures.note_status(self._task)
+        return status
 
     @property
     def type(self) -> Any:
@@ -319,6 +323,8 @@ class Future:
         return self._task.serial
 
     def _repr_html_(self) -> str:
+        if self._task.status == ERROR:
+            seen_failures.note_status(self._task)
         return displays.future_html(self.key, self._task, self._type_name())
 
     def __repr__(self) -> str:
@@ -486,6 +492,7 @@ def _notify_when_done(futures: list[Future], count: int, callback: Callable[[], 
 
 
 def _pending_error(futures: list[Future], timeout: float | str | None) -> TimeoutError:
+    seen_failures.note_other(seen_failures.TIMED_OUT)
     return TimeoutError(
         f"after {seconds(timeout)} s, {sum(not future.done() for future in futures)} futures are pending"
     )
@@ -494,7 +501,10 @@ def _pending_error(futures: list[Future], timeout: float | str | None) -> Timeou
 def _partition_done(futures: list[Future]) -> DoneAndNotDoneFutures:
     done = {future for future in futures if future.done()}
     if cancelled := [future for future in done if future.cancelled()]:
+        seen_failures.note_other(seen_failures.NOT_OF_FUNCTION)
         raise errors.FutureCancelledError(f"{len(cancelled)} of the futures were cancelled, such as {cancelled[0].key}")
+    if futures and futures[0]._task._session.failures:
+        seen_failures.note_failed_among([future._task for future in futures if future._task.status == ERROR])
     return DoneAndNotDoneFutures(done, set(futures) - done)
 
 
@@ -534,6 +544,10 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
     >>> pending.is_empty(), pending.has_ready()
     (True, False)
     """
+
+    _bar: IterationBar | None = None
+    """In a notebook, from the first wait to the last future."""
+    _added_count = 0
 
     def __init__(
         self,
@@ -585,6 +599,7 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
 
         with lock:
             pending[private_copy] += 1
+            self._added_count += 1
         private_copy._task.when_done(on_done)
 
     def update(self, futures: Iterable[Future]) -> None:
@@ -633,9 +648,16 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
         return self
 
     def __next__(self) -> Any:
+        if self._bar is not None:
+            self._bar.draw_if_due()
         if self.is_empty():
+            self._close_bar()
             raise StopIteration
-        return self._result_of(self._get())
+        try:
+            return self._result_of(self._get())
+        except BaseException:
+            self._close_bar()
+            raise
 
     next = __next__
 
@@ -646,15 +668,45 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
             assert self._session is not None
             with self._session.waiting():
                 try:
-                    return self.queue.get(timeout=self._time_left())
+                    if self._bar is None and ("ipykernel" in sys.modules or "marimo" in sys.modules):
+                        self._open_bar()
+                    if self._bar is None:
+                        return self.queue.get(timeout=self._time_left())
+                    return self._bar.get(self.queue, self._time_left())
                 except queue.Empty:
                     raise self._timeout_error() from None
+                except KeyboardInterrupt:
+                    seen_failures.note_other(seen_failures.INTERRUPTED)
+                    raise
+
+    def _open_bar(self) -> None:
+        from starling._computations.iteration_bar import IterationBar
+
+        if task_context.current_slot() is None:
+            self._bar = IterationBar(self)
+
+    def _pending_tasks(self) -> list[Task]:
+        with self.lock:
+            return [future._task for future in self.futures]
+
+    def _close_bar(self) -> None:
+        bar, self._bar = self._bar, None
+        if bar is not None:
+            bar.end()
+
+    def __del__(self) -> None:
+        # The program has left its loop early.
+        if self._bar is not None:
+            self._bar.abandon()
 
     def _timeout_error(self) -> TimeoutError:
+        seen_failures.note_other(seen_failures.TIMED_OUT)
         return TimeoutError(f"after {seconds(self._timeout)} s, {self.count()} futures are pending")
 
     def _result_of(self, future: Future) -> Any:
         if not self.with_results:
+            if future._task.status == ERROR:
+                seen_failures.note(future._task.as_seen_failure())
             return future
         if future.status == CANCELLED:
             return future, future._exception()
@@ -697,6 +749,7 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
         """
         while not self.is_empty():
             yield self.next_batch()
+        self._close_bar()
 
     def __aiter__(self) -> AsyncIterator[Any]:
         return self

@@ -21,6 +21,7 @@ from starling._clusters.deploy.companion import Companion
 from starling._clusters.deploy.devices import Devices, device_arguments
 from starling._clusters.deploy.program import LOCAL_DIRECTORY as LOCAL_DIRECTORY
 from starling._clusters.deploy.program import ClientProgram
+from starling._clusters.deploy.program_watch import ProgramWatch
 from starling._clusters.deploy.shared_imports import SharedImports
 from starling._core import open_clients
 from starling._core.event_loop import awaitable, blocking
@@ -241,8 +242,15 @@ class LocalCluster(Cluster):
 
     def _start_companion(self, arguments: list[str], timeout: float | None) -> Companion:
         arguments = [*self._arguments, *arguments]
+        serves_debugger = False
         if self.processes:
-            companion = Companion(arguments, timeout, self._environment)
+            environment = self._environment
+            if "coverage" in sys.modules or "debugpy" in sys.modules:
+                from starling._tools import Tools
+
+                tools = Tools.of_this_program()
+                environment, serves_debugger = environment | tools.environment(), tools.debug_adapter is not None
+            companion = Companion(arguments, timeout, environment)
         else:
             # Only such a client runs tasks, and needs the modules of a worker.
             from starling._worker.threads import ThreadHost
@@ -250,6 +258,10 @@ class LocalCluster(Cluster):
             self._threads = ThreadHost(self._folder, self._preload)
             companion = self._companion = self._threads.start_companion(arguments, timeout, self._environment)
             self._threads.start(companion.session, self)
+        companion.session.program_watch = ProgramWatch(companion.session, self.processes, serves_debugger)
+        if serves_debugger:
+            # A breakpoint at the top of the script stops a process while it starts.
+            companion.session.program_watch.check_debugger()
         hosted = companion.hello["hosted"]
         self._threads_per_worker, self._memory_per_worker = hosted["threads"], hosted["memory_limit"]
         return companion

@@ -1,4 +1,4 @@
-//! Whether a debugger is attached to the tasks of this process's workers. Python's `_tools/watch.py` reports it.
+//! Whether a debugger is attached to the tasks of this process's workers. Python's `program_watch.py` reports it.
 //!
 //! A task at a breakpoint looks like one that hangs. So meanwhile no task times out, and none gets a second copy.
 //! Cancellations and restarts still kill its process.

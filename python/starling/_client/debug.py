@@ -6,7 +6,10 @@ import sys
 from typing import TYPE_CHECKING, Any, Final
 
 from starling._client import recreation
-from starling._core.task import RaisedFailure, Task
+from starling._core import seen_failures
+from starling._core.seen_failures import FailedCall
+from starling._core.session import Session
+from starling.errors import StarlingError
 
 if TYPE_CHECKING:
     from starling._graph.failed_graph import FailedGraph
@@ -15,32 +18,39 @@ if TYPE_CHECKING:
 _FORCE: Final = "call client.debug(force=True) if that is what you want"
 _KILLED: Final = f"the task has killed its process, and may kill this one: {_FORCE}"
 _NOTICE: Final = "Calling {key!r} in this process. Your other functions run again to compute its inputs."
+_NAME_IT: Final = (
+    "call client.debug() after the call that has raised, or pass it the future or the persisted collection"
+)
 
 
 def debug_last_failure(client: Client, force: bool) -> Any:
-    """Takes the failure whose exception the program has got last."""
-    last = client._session.last_failure
-    if last is None:
-        raise ValueError(
-            "no task has failed with an error that this program has got: call client.debug() after the call that has "
-            "raised, or pass it the future or the persisted collection"
-        )
-    if not isinstance(last, RaisedFailure):
-        return _debug_graph(client, last, force)
-    if (task := last.task()) is None or task.failure is None:
-        raise ValueError("the future that has failed is gone: keep it or its collection, and call client.debug(it)")
-    return debug_task(task, force)
+    """Takes the failure that the program has got last, and never an earlier one."""
+    session, last = client._session, seen_failures.find_latest()
+    if last is None or not session.failures:
+        raise ValueError(f"no task has failed with an error that this program has got from this client: {_NAME_IT}")
+    if isinstance(last.target, str):
+        raise ValueError(f"the last error cannot be debugged, since {last.target}: {_NAME_IT}")
+    if last.session is None or last.session() is not session:
+        raise ValueError("the last error is that of another client: call debug() of that one, or pass a future")
+    if isinstance(last.target, FailedCall):
+        return debug_call(session, last.target, force)
+    return _debug_graph(client, last.target, force)
 
 
-def debug_task(task: Task, force: bool) -> Any:
-    """For a future, whose call the companion has kept."""
-    assert task.failure is not None
-    if not force and task.failure.has_killed_process:
+def debug_call(session: Session, failed: FailedCall, force: bool) -> Any:
+    """For a task whose call the companion has kept."""
+    if not force and failed.has_killed_process:
         raise ValueError(_KILLED)
-    if not force and task._session.has_futures_of_writes:
+    if not force and (failed.may_write or session.has_futures_of_writes):
         raise ValueError(f"a write of this client may be among the task's inputs, and run again: {_FORCE}")
-    print(_NOTICE.format(key=task.failure.cause_key or task.key), file=sys.stderr)
-    return recreation.run_locally(task, of_cause=True)
+    print(_NOTICE.format(key=failed.key), file=sys.stderr)
+    try:
+        call = recreation.load_call(session, failed.number, failed.key, of_cause=True)
+    except StarlingError as error:
+        if type(error) is not StarlingError:
+            raise
+        raise ValueError(f"{failed.key!r} cannot be debugged: {error}") from None
+    return call()
 
 
 def _debug_graph(client: Client, failed: FailedGraph, force: bool) -> Any:
@@ -55,8 +65,8 @@ def _debug_graph(client: Client, failed: FailedGraph, force: bool) -> Any:
             break
         except Exception:
             # If an input fails now, that is the task to debug.
-            earlier = client._session.last_failure
-            if earlier is failed or earlier is None or isinstance(earlier, RaisedFailure):
+            last = seen_failures.find_latest()
+            if last is None or last.target is failed or isinstance(last.target, (FailedCall, str)):
                 raise
-            failed = earlier
+            failed = last.target
     return node(inputs)

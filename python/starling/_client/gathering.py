@@ -6,18 +6,25 @@ import functools
 import traceback
 from collections import deque
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from starling._computations.entry_points import wait_with_bar
+from starling._core import seen_failures
 from starling._core.callbacks import wait_for_callback
 from starling._core.deferral import Interrupted
 from starling._core.event_loop import in_thread
-from starling._core.task import PENDING, Failure, Fetch, Task
+from starling._core.task import ERROR, PENDING, Failure, Fetch, Task
 from starling._protocol.pinned_results import UnpicklableResultError
 from starling.future import Future, collect
 
 _FETCHES_MAX: Final = 64
 """The maximum number of concurrent fetches. Each may hold a file descriptor."""
+
+
+class Raised(NamedTuple):
+    """The exception of a task, which the caller raises, so that the traceback is short."""
+
+    error: BaseException
 
 
 def tasks_of(futures: Any) -> list[Task]:
@@ -28,7 +35,7 @@ def tasks_of(futures: Any) -> list[Task]:
 
 
 def gather(futures: Any, skip_errors: bool) -> Any:
-    """Waits for the results. Returns the `Failure` of the first task to fail, unless `skip_errors` is set."""
+    """Waits for the results. Returns :class:`Raised` for the first task to fail, unless `skip_errors` is set."""
     tasks = tasks_of(futures)
     try:
         gathered = wait_with_bar(tasks, functools.partial(_gather, futures, tasks, skip_errors))
@@ -42,6 +49,10 @@ def gather(futures: Any, skip_errors: bool) -> Any:
         raise
     if isinstance(gathered, Failure):
         _let_calls_finish(tasks)
+        # Only its task leads to the notes and to the call, and the caller may hold no future of that.
+        gathered = Raised(gathered.exception())
+    elif skip_errors:
+        seen_failures.note_failed_among([task for task in tasks if task.status == ERROR])
     if tasks:
         tasks[0]._session.show_output()
     return gathered
@@ -101,8 +112,11 @@ async def gather_async(futures: Any, skip_errors: bool) -> Any:
     finally:
         # A prompt keeps the traceback, which must not keep futures that the user has dropped.
         del futures
-    if isinstance(gathered, Failure):
-        raise gathered.exception()
+    if isinstance(gathered, Raised):
+        try:
+            raise gathered.error
+        finally:
+            del gathered
     return gathered
 
 

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 import types
+from collections.abc import Callable
 from typing import Any
 
+from starling._core.session import Session
 from starling._core.task import Task
 from starling._protocol import call_format, wire
 from starling._protocol.reducers import LoadsAs
@@ -13,13 +16,21 @@ from starling._protocol.wire import Buffer, Value
 
 def run_locally(task: Task, of_cause: bool) -> Any:
     """Runs a task, or with `of_cause` the task whose exception it has."""
-    session = task._session
+    return load_call(task._session, task.number, task.key, of_cause)()
+
+
+def load_call(session: Session, number: int, key: Any, of_cause: bool) -> Callable[[], Any]:
+    """Fetches the inputs of a task, and returns its call. With `of_cause`, the task may have been released."""
     (head,), _ = call_format.pickle_call(call_format.pickle_function(_return_inputs), (LoadsAs(_raw_inputs),), {})
-    collector = session.new_task(f"inputs-of-{task.key}")
-    session.rpc("recreate", task=task.number, of_cause=of_cause, collector=collector.number, call=list(head))
+    collector = session.new_task(f"inputs-of-{key}")
+    session.rpc("recreate", task=number, of_cause=of_cause, collector=collector.number, call=list(head))
     collector.wait()
     call, *inputs = (_Pieces(pieces) for pieces in collector.fetch().load(session))
     function, (args, kwargs) = call_format.load_call(call, [*inputs])
+    return functools.partial(_call, function, args, kwargs)
+
+
+def _call(function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
     result = function(*args, **kwargs)
     if type(result) is types.CoroutineType:
         import asyncio

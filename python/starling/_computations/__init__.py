@@ -7,5 +7,6 @@
                   `-> bar -> text -> screens
 ```
 
-Other packages use `entry_points`, `explicit_progress` and `records`. See `docs/internals/computations.md`.
+Other packages use `entry_points`, `explicit_progress`, `iteration_bar` and `records`.
+See `docs/internals/computations.md`.
 """

@@ -14,7 +14,7 @@ from starling import _fallbacks
 from starling._computations.live import COUNTED_SECONDS_MIN, LiveComputation
 from starling._computations.repeated_reads import FileFinder, noticeable_read_seconds
 from starling._core.latch import Latch
-from starling._core.task import Task
+from starling._core.task import PENDING, Task
 from starling._settings.config import own_setting
 
 if TYPE_CHECKING:
@@ -37,13 +37,16 @@ class Bar:
     _has_drawn = False
     _earlier: frozenset[LiveComputation] = frozenset()
     """Those for whose results the shown computations have waited, such as a `persist`."""
+    _unlisted: LiveComputation | None = None
+    """Counts the awaited tasks, if some belong to no computation."""
 
     def __init__(self, computation: LiveComputation | None, tasks: Iterable[Task] = ()) -> None:
         self._own = computation
         self._computations = [] if computation is None else [computation]
         self._tasks = tasks
         self._thread = threading.get_ident()
-        self._draws_at = time.monotonic() + DELAY_SECONDS
+        self._started_at = time.monotonic()
+        self._draws_at = self._started_at + DELAY_SECONDS
 
     @property
     def is_active(self) -> bool:
@@ -64,11 +67,14 @@ class Bar:
 
     @functools.cached_property
     def _screen(self) -> Screen | None:
-        # Most processes never draw, and need not import `html`.
+        screen = self._find_screen()
+        return screen if screen is not None and _is_enabled() else None
+
+    def _find_screen(self) -> Screen | None:
+        # Most processes never draw, and need not import the screens.
         from starling._computations.screens import find_screen
 
-        screen = find_screen()
-        return screen if screen is not None and _is_enabled() else None
+        return find_screen()
 
     def _draw(self) -> None:
         self._draws_at = math.inf
@@ -82,18 +88,28 @@ class Bar:
 
     def _find_computations(self) -> bool:
         if not self._computations:
-            found: set[LiveComputation] = set()
-            for task in self._tasks:
-                # A task that two computations have returned is counted by the first.
-                found.update(task.computations[:1])
+            tasks = self._tasks = list(self._tasks)
+            if (found := computations_of(tasks)) is None:
+                from starling._computations.awaited_tasks import start_counting
+
+                self._unlisted = start_counting(tasks, self._started_at)
+                found = {self._unlisted}
             self._computations = list(found)
+        return self._add_earlier()
+
+    def _add_earlier(self) -> bool:
+        """True if there is anything to show."""
         for computation in self._computations:
             self._earlier |= computation.earlier.difference(self._computations)
         return bool(self._computations)
 
     def close(self, find_files: FileFinder | None = None) -> None:
         """Leaves one line if the computations have ended, and otherwise nothing."""
-        self._thread, self._tasks = 0, ()
+        self._thread, tasks, self._tasks = 0, self._tasks, ()
+        if self._unlisted is not None:
+            from starling._computations.awaited_tasks import outcome_of
+
+            self._unlisted.end(outcome_of(list(tasks)) or "released")
         may_advise = find_files is not None and self._computations[0].seconds >= COUNTED_SECONDS_MIN
         if self._has_drawn or may_advise:
             with _fallbacks.optional("the progress bar"):
@@ -104,8 +120,11 @@ class Bar:
         from starling._computations.text import Summary, printable
 
         computations = self._computations
-        if any(computation.ended_at is None for computation in computations):
+        is_abandoned = self._unlisted is not None and self._unlisted.outcome == "released"
+        if is_abandoned or any(computation.ended_at is None for computation in computations):
             return screen.finish(None, None)
+        # Ctrl-C may end the wait below.
+        screen.release()
         # After Ctrl-C, the user waits for nothing.
         for log in {each.log for each in computations if each.outcome != "cancelled" and each.number_field}:
             log.monitor.refresh(_FINAL_COUNTS_SECONDS)
@@ -113,6 +132,18 @@ class Bar:
         if self._has_drawn or advice is not None:
             earlier = [computation for computation in self._earlier if computation.ended_at is not None]
             screen.finish(Summary.of(computations, earlier) if self._has_drawn else None, advice and printable(advice))
+
+
+def computations_of(tasks: Iterable[Task]) -> set[LiveComputation] | None:
+    """Those of the pending tasks. `None` if one of them belongs to none."""
+    found: set[LiveComputation] = set()
+    for task in tasks:
+        # A task that two computations have returned is counted by the first.
+        if first := task.computations[:1]:
+            found.update(first)
+        elif task.status == PENDING:
+            return None
+    return found
 
 
 def _advise(computation: LiveComputation, find_files: FileFinder) -> str | None:

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import dataclasses
 import re
-from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, Final, NamedTuple
 
 from starling._computations.records import FunctionTime
 from starling._protocol.task_keys import HIDDEN, NATIVE_SUFFIX, TEMPLATE_LABEL
@@ -22,6 +22,30 @@ _GENERATED_COLUMNS: Final = re.compile(r" (?:on|by) col\d+(?:(?:, | = )col\d+)*(
 _PLAIN_STAGE: Final = "compute"
 """The label of a stage that only selects rows and columns. It would read as the name of the user's call."""
 _FINALIZE_SUFFIX: Final = "-hlgfinalizecompute"
+_OTHER_FUNCTIONS: Final = "other functions"
+_CHORE_FUNCTIONS: Final = frozenset(
+    (
+        *("find", "find_files", "fingerprint_file", "sample_file", "look_at", "objects_below"),
+        *("hold_plan", "gather_metrics", "measure_partition", "sample_output"),
+        *("create_markers", "find_removed_markers", "publish", "finish", "remove", "remove_files", "remove_objects"),
+    )
+)
+"""The engine's tasks that inspect files, prepare a plan, or commit a write. They do no work on data."""
+_CHORE_LABELS: Final = ("list files", "read schemas of files", "read statistics of files", "measure outputs")
+_FINAL_STEPS_MIN: Final = 3
+_FINAL_STEPS_SHARE: Final = 0.25
+"""So many of Dask's own tasks, or this share of all tasks, are taken for free while their functions have not run."""
+_OVERDUE_FACTOR: Final = 2
+_OVERDUE_SECONDS: Final = 2.0
+"""If no task has ended for that many of the longest mean run time plus this, the means no longer tell anything."""
+_ROUND_SHARE_MIN: Final = 0.02
+"""A task that is still running has at least this share of its time left."""
+
+
+class TimeLeft(NamedTuple):
+    seconds: float
+    is_lower_bound: bool
+    """True if a function of the user's has not run yet."""
 
 
 @dataclasses.dataclass
@@ -32,6 +56,15 @@ class FunctionCounts:
     assigned: int = 0
     """The tasks that workers have now, in a sample."""
     seconds: float = 0.0
+    timed: int = 0
+    """The finished tasks that `seconds` is of."""
+    in_chain: int = 0
+    """The remaining tasks on the longest chain of dependencies."""
+    is_users: bool = False
+
+    @property
+    def mean_seconds(self) -> float:
+        return self.seconds / self.timed
 
     @property
     def remaining(self) -> int:
@@ -43,6 +76,9 @@ class FunctionCounts:
         self.failed += other.failed
         self.assigned += other.assigned
         self.seconds += other.seconds
+        self.timed += other.timed
+        self.in_chain += other.in_chain
+        self.is_users |= other.is_users
 
 
 @dataclasses.dataclass
@@ -54,18 +90,30 @@ class Counts:
     span_seconds: float = 0.0
     """From the start of the first counted task to the end of the last."""
     is_exact: bool = True
+    end_ages: tuple[float, ...] = ()
+    """The seconds since the latest tasks have ended, the earliest first."""
+    chore_seconds: float = 0.0
+    cluster_threads: int = 0
+    job: int | None = None
 
     @classmethod
-    def of_report(cls, report: Mapping[str, Any] | None) -> Counts:
-        """A computation without tasks has no report."""
+    def of_report(cls, report: Mapping[str, Any] | None, users_labels: Collection[str] | None = ()) -> Counts:
+        """A computation without tasks has no report, and that of an earlier release lacks some fields. With `None`, all
+        functions are the user's."""
         if report is None:
             return cls()
-        counts = cls(span_seconds=report["span_us"] / 1e6, is_exact=not report["has_gap"])
+        counts = cls(span_seconds=report["span_us"] / 1e6, is_exact=not report["has_gap"], job=report.get("job"))
+        counts.end_ages = tuple(age_us / 1e6 for age_us in report.get("end_ages_us", ()))
+        counts.cluster_threads = report.get("threads", 0)
         for row in report["functions"]:
-            if row["name"] not in (HIDDEN, TEMPLATE_LABEL):
-                seconds = row["run_us"] / 1e6
-                function = FunctionCounts(row["tasks"], row["finished"], row["failed"], row["assigned"], seconds)
-                counts._add(_display_name(row["name"]), function)
+            label, seconds = row["name"], row["run_us"] / 1e6
+            if _is_chore(label):
+                counts.chore_seconds += seconds
+                continue
+            function = FunctionCounts(row["tasks"], row["finished"], row["failed"], row["assigned"], seconds)
+            function.timed, function.in_chain = row.get("timed", row["finished"]), row.get("in_chain", 0)
+            function.is_users = users_labels is None or label in users_labels or label == _OTHER_FUNCTIONS
+            counts._add(_display_name(label), function)
         return counts
 
     @classmethod
@@ -90,17 +138,65 @@ class Counts:
         assigned = {name: function.assigned for name, function in self.functions.items() if function.assigned}
         return max(assigned, key=assigned.__getitem__, default=None)
 
-    def estimate_seconds_left(self) -> float | None:
-        """The remaining tasks at their functions' mean run times, on as many threads as have been busy so far."""
-        measured = [function for function in self.functions.values() if function.finished]
-        measured_tasks = sum(function.remaining for function in measured)
-        # The cost of the other tasks is unknown. A few, such as the last steps of a reduction, seldom matter.
-        is_mostly_measured = measured_tasks > 0 and 2 * measured_tasks >= self.total.remaining
-        if not (is_mostly_measured and self.is_exact and self.span_seconds and self.total.seconds):
+    def estimate_seconds_left(self, age_seconds: float = 0.0) -> float | None:
+        """`None` also if only a lower bound is known."""
+        left = self.estimate_time_left(age_seconds)
+        return None if left is None or left.is_lower_bound else left.seconds
+
+    def estimate_time_left(self, age_seconds: float = 0.0) -> TimeLeft | None:
+        """The remaining tasks at their functions' mean run times: on the busy threads, or along the longest chain if
+        that takes longer. `age_seconds` is the age of these counts."""
+        measured = [function for function in self.functions.values() if function.remaining > 0 and function.timed]
+        unmeasured = [function for function in self.functions.values() if function.remaining > 0 and not function.timed]
+        if not (measured and self.is_exact and self.span_seconds and self.total.seconds):
             return None
-        work = sum(function.remaining * function.seconds / function.finished for function in measured)
-        busy_threads = min(self.total.seconds / self.span_seconds, measured_tasks)
-        return work / busy_threads
+        end_ages = [age + age_seconds for age in self.end_ages] or [0.0]
+        silence, longest_task = end_ages[-1], max(function.mean_seconds for function in measured)
+        if silence > _OVERDUE_FACTOR * longest_task + _OVERDUE_SECONDS:
+            return None
+        measured_tasks = sum(function.remaining for function in measured)
+        is_lower_bound = any(function.is_users for function in unmeasured)
+        free_tasks_max = max(measured_tasks, _FINAL_STEPS_MIN, _FINAL_STEPS_SHARE * self.total.tasks)
+        if not is_lower_bound and sum(function.remaining for function in unmeasured) > free_tasks_max:
+            return None
+        mean = sum(function.remaining * function.mean_seconds for function in measured) / measured_tasks
+        on_threads = self._seconds_on_threads(measured_tasks, mean, end_ages)
+        chain = sum(function.in_chain * function.mean_seconds for function in measured)
+        if len(measured) > 1:
+            # The mean of several functions hides that the slowest one takes its own time.
+            chain = max(chain, longest_task)
+        return TimeLeft(max(on_threads, chain - min(silence, longest_task)), is_lower_bound)
+
+    def _seconds_on_threads(self, tasks: int, mean: float, end_ages: list[float]) -> float:
+        """The threads take tasks in turns, and each has begun its present one when it ended the one before."""
+        threads = self._count_busy_threads()
+        slots = max(1, round(threads))
+        round_seconds = mean * slots / threads
+        # A thread that has ended no task has been busy from the start.
+        is_first_round = self.total.timed < slots and bool(self.end_ages)
+        earlier_age = self.span_seconds + end_ages[-1] if is_first_round else end_ages[0]
+        start_ages = ([earlier_age] * slots + end_ages)[-slots:]
+        full_rounds, last_slot = divmod(tasks - 1, slots)
+        return max(
+            (full_rounds + 1) * round_seconds - min(start_ages[last_slot], round_seconds), _ROUND_SHARE_MIN * mean
+        )
+
+    def _count_busy_threads(self) -> float:
+        """The finished tasks tell too few, since each thread may also be in the middle of one. So it is all threads of
+        the cluster, unless those would have finished more."""
+        busy_seconds = self.total.seconds + self.chore_seconds
+        proven = busy_seconds / self.span_seconds
+        possible = min(self.cluster_threads, self.total.timed + self.total.assigned)
+        mean = self.total.seconds / self.total.timed
+        is_plausible = (possible + 0.5) * (self.span_seconds - mean) <= busy_seconds
+        return max(proven, possible) if is_plausible else proven
+
+
+def _is_chore(label: str) -> bool:
+    function = _RUST_FUNCTION.fullmatch(label)
+    return label in (HIDDEN, TEMPLATE_LABEL, *_CHORE_LABELS) or (
+        function is not None and function[1] in _CHORE_FUNCTIONS
+    )
 
 
 def _display_name(label: str) -> str:

@@ -18,7 +18,7 @@ from starling._computations.log import ComputationLog
 from starling._computations.records import Kind
 from starling._computations.repeated_reads import FileFinder
 from starling._core import computation_context as context
-from starling._core import task_context
+from starling._core import seen_failures, task_context
 from starling._core.channel import Channel
 from starling._core.client_base import ClientBase
 from starling._core.session import Session
@@ -57,11 +57,14 @@ def run_computation(
         return result
     except BaseException as error:
         computation.note_raise(error)
+        context.computation.set(outer)
+        seen_failures.note_raised(error, computation.handled_failure)
         _drop_frames_of_wait(error)
         raise
     finally:
         # Ctrl-C may land after any call, so the most important steps come first. A stale bar or computation is ignored.
         find_files, computation.find_files, computation.results = computation.find_files, None, None
+        computation.is_in_call, computation.handled_failure = False, None
         context.computation.set(outer)
         if bar is not None:
             context.bar.set(None)
@@ -122,7 +125,7 @@ def earlier_stage() -> Iterator[None]:
 
 
 def wait_with_bar(tasks: Iterable[Task], wait: Callable[[], _T]) -> _T:
-    """Calls a function that waits for these tasks. If that takes long, it shows the progress of their computations."""
+    """Calls a function that waits for these tasks. If that takes long, it shows their progress."""
     __tracebackhide__ = True
     if _has_bar() or task_context.current_slot() is not None:
         return wait()

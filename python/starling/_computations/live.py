@@ -16,9 +16,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from starling import errors
 from starling._computations.call_site import CallSite
-from starling._computations.counts import Counts
+from starling._computations.counts import Counts, TimeLeft
 from starling._computations.error_summaries import summarize_exception, summarize_failure
 from starling._computations.records import Computation, ErrorSummary, Kind, Outcome
+from starling._core.origin_notes import Origins
+from starling._core.seen_failures import SeenFailure
 from starling._core.task import CANCELLED, PENDING, Failure, Task
 
 if TYPE_CHECKING:
@@ -37,6 +39,7 @@ class _FailureFields(NamedTuple):
     reason: int
     text: str
     pickled: bytes
+    origins: Sequence[Origins]
 
 
 class LiveComputation:
@@ -47,7 +50,17 @@ class LiveComputation:
     """The JSON field that makes the companion count a task. Empty unless it does."""
     counts: Counts | None = None
     """The latest ones. Only the monitor replaces them."""
+    counted_at = 0.0
     has_final_counts = False
+    is_listed = True
+    """False if it only counts some awaited futures for a bar. Then it is neither in the history nor published."""
+    uncounted_tasks: Sequence[int] = ()
+    """For such a one: the numbers of those tasks, until the monitor has had their ancestors tallied."""
+    earlier_finished = 0
+    """For such a one: the futures that are done and gone, and that its tally does not know."""
+    is_in_call = True
+    handled_failure: SeenFailure | None = None
+    """During the call: the last failure whose exception was built. See `seen_failures.py`."""
     is_growing = True
     """True if it has submitted tasks between the last two counts."""
     earlier_stages = 0
@@ -70,6 +83,8 @@ class LiveComputation:
         self.is_blocking = is_blocking
         self.results: Sequence[Task] | None = None if is_blocking else ()
         """The tasks whose futures its call will return. `None` for a blocking call, and after any call."""
+        self.users_labels: set[str] = set()
+        """Those of its graphs' tasks that run a function of the user's."""
         self._unsettled = {_THE_CALL}
 
     @property
@@ -100,7 +115,8 @@ class LiveComputation:
         elif status == CANCELLED:
             self._is_cancelled = True
         elif failure is not None and self._failure is None:
-            self._failure = _FailureFields(failure.reason, failure.text, failure.pickled)
+            task = None if failure.task is None else failure.task()
+            self._failure = _FailureFields(failure.reason, failure.text, failure.pickled, task.origins if task else ())
         self._unsettled.discard(serial)
         if not self._unsettled:
             self._end_with_results()
@@ -138,17 +154,21 @@ class LiveComputation:
         # The tasks that nobody has seen to end may have ended unseen, or have become unnecessary.
         if is_final and self.outcome == "finished" and counts.total.remaining:
             counts.is_exact = False
+        counts.total.tasks += self.earlier_finished
+        counts.total.finished += self.earlier_finished
         self.is_growing = self.counts is None or counts.total.tasks > self.counts.total.tasks
-        self.counts, self.has_final_counts = counts, is_final
+        self.counts, self.counted_at, self.has_final_counts = counts, time.monotonic(), is_final
 
-    def estimate_seconds_left(self) -> float | None:
+    def estimate_time_left(self) -> TimeLeft | None:
         if self.counts is None or self.ended_at is not None or self.is_growing or self.earlier_stages:
             return None
-        return self.counts.estimate_seconds_left()
+        return self.counts.estimate_time_left(time.monotonic() - self.counted_at)
 
     def summarize_error(self) -> ErrorSummary | None:
-        if self._error is None and self._failure is not None and self.outcome == "failed":
-            self._error = summarize_failure(*self._failure, self.site)
+        if (failure := self._failure) is not None and self.outcome == "failed":
+            self._error = self._error or summarize_failure(*failure, self.site)
+            # The outline of a graph may be large.
+            self._failure = failure._replace(origins=())
         return self._error
 
     def to_record(self) -> Computation:
@@ -156,13 +176,14 @@ class LiveComputation:
         basics = self.number, self.site.name, self.kind, self.started, self.seconds, outcome
         if counts is None:
             return Computation(*basics, error=self.summarize_error())
+        left = self.estimate_time_left()
         return Computation(
             *basics,
             tasks=counts.total.tasks,
             finished_tasks=counts.total.finished,
             failed_tasks=counts.total.failed,
             is_exact=counts.is_exact and (is_final or outcome == "running"),
-            seconds_left=self.estimate_seconds_left(),
+            seconds_left=None if left is None or left.is_lower_bound else left.seconds,
             functions=counts.by_cost(),
             error=self.summarize_error(),
         )

@@ -46,7 +46,8 @@ class ComputationLog:
 
     def add(self, computation: LiveComputation) -> None:
         self.latest_number = computation.number
-        self._history.append(computation)
+        if computation.is_listed:
+            self._history.append(computation)
         if len(self.open) < OPEN_MAX:
             self.open[computation.number] = computation
             if self.session.counts_tasks:
@@ -62,7 +63,7 @@ class ComputationLog:
                 self.session._connection.release(computation.number)
         is_notable = computation.outcome == "failed" or computation.seconds >= COUNTED_SECONDS_MIN
         # In this order, the monitor always sees that work is left.
-        if is_notable and computation.number in self.open:
+        if is_notable and computation.is_listed and computation.number in self.open:
             self.unpublished.append(computation)
         self.open.pop(computation.number, None)
 

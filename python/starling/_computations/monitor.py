@@ -115,7 +115,12 @@ class Monitor:
             self._log.close(computation)
 
     def _fetch_counts(self, session: Session, tallied: list[LiveComputation], ended: set[LiveComputation]) -> None:
+        for computation in tallied:
+            if tasks := computation.uncounted_tasks:
+                session.rpc_in_slot("tally_ancestors", computation=computation.number, tasks=tasks)
+                computation.uncounted_tasks = ()
         reports = session.rpc_in_slot("tallies", computations=[computation.number for computation in tallied])
         for computation, report in zip(tallied, reports, strict=True):
             if computation.number_field:
-                computation.update_counts(Counts.of_report(report), is_final=computation in ended)
+                users_labels = None if computation.kind == "map" else computation.users_labels
+                computation.update_counts(Counts.of_report(report, users_labels), is_final=computation in ended)

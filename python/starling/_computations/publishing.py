@@ -11,13 +11,14 @@ import time
 import uuid
 from typing import TYPE_CHECKING, Any, Final
 
-from starling._computations.records import Computation, ErrorSummary
+from starling._computations.records import ErrorSummary
 from starling._core.session import Session
 from starling._diagnostics import summaries
 from starling._protocol.event_format import shorten
 from starling._protocol.urls import without_credentials
 
 if TYPE_CHECKING:
+    from starling._computations.live import LiveComputation
     from starling._computations.log import ComputationLog
 
 RUNNING_TOPIC: Final = "starling.python.running-computations"
@@ -45,16 +46,16 @@ class Publisher:
         """Sends at most one message to each topic. Only the last ones come early, and are awaited."""
         if not is_last and time.monotonic() - self._published_at < INTERVAL_SECONDS:
             return
-        running = [computation.to_record() for computation in log.counted()[:_COMPUTATIONS_MAX]]
+        running = [computation for computation in log.counted() if computation.is_listed][:_COMPUTATIONS_MAX]
         ended = [log.unpublished.popleft() for _ in range(len(log.unpublished))]
         # The latest are the most useful, and failures even more so.
         ended.sort(key=lambda computation: (computation.outcome == "failed", computation.number), reverse=True)
         messages = {}
         if ended:
-            messages[ENDED_TOPIC] = [computation.to_record() for computation in ended[:_COMPUTATIONS_MAX]]
+            messages[ENDED_TOPIC] = ended[:_COMPUTATIONS_MAX]
         if running or self.shows_running:
             messages[RUNNING_TOPIC] = running
-        requests = [summaries.publish(session, topic, self._message(records)) for topic, records in messages.items()]
+        requests = [summaries.publish(session, topic, self._message(listed)) for topic, listed in messages.items()]
         self.shows_running = bool(running)
         if messages:
             self._published_at = time.monotonic()
@@ -62,7 +63,7 @@ class Publisher:
             if is_last and request is not None:
                 request.arrived.wait(_ACKNOWLEDGEMENT_SECONDS)
 
-    def _message(self, computations: list[Computation]) -> dict[str, Any]:
+    def _message(self, computations: list[LiveComputation]) -> dict[str, Any]:
         """It has as many of the first computations as fit."""
         described, nbytes = [], 0
         for computation in computations:
@@ -73,7 +74,8 @@ class Publisher:
         return {"client": self._client, "computations": described}
 
 
-def _describe(computation: Computation) -> dict[str, Any]:
+def _describe(live: LiveComputation) -> dict[str, Any]:
+    computation = live.to_record()
     functions = [
         {
             "name": _public_text(function.name),
@@ -85,6 +87,7 @@ def _describe(computation: Computation) -> dict[str, Any]:
     ]
     return {
         "number": computation.number,
+        "job": None if live.counts is None else live.counts.job,
         "name": _public_text(computation.name),
         "kind": computation.kind,
         "started_ms": int(computation.started * 1000),
@@ -106,7 +109,8 @@ def _describe_error(error: ErrorSummary) -> dict[str, Any]:
         for call in error.traceback
     ]
     message = _public_text(error.message, _MESSAGE_CHARACTERS_MAX)
-    return {"type": _public_text(error.type), "message": message, "traceback": calls}
+    note = error.note and _public_text(error.note, _MESSAGE_CHARACTERS_MAX)
+    return {"type": _public_text(error.type), "message": message, "note": note, "traceback": calls}
 
 
 def _public_text(text: str, length: int = _CHARACTERS_MAX) -> str:

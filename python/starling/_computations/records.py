@@ -23,7 +23,7 @@ class FunctionTime:
     finished_tasks
         Those of them that have finished.
     seconds
-        The total run time of the finished ones, on all workers.
+        The total run time of the finished ones, on all workers, without imports and the start of processes.
 
     Examples
     --------
@@ -51,6 +51,8 @@ class ErrorSummary:
         The exception's message, shortened if it is long.
     traceback
         The `filename`, `lineno` and `name` of each call, with the innermost last.
+    note
+        Starling's note on the function, its block or partition, and its file, or `None`. It names no arguments.
 
     Examples
     --------
@@ -62,6 +64,7 @@ class ErrorSummary:
     type: str
     message: str
     traceback: tuple[traceback.FrameSummary, ...]
+    note: str | None = None
 
 
 @dataclasses.dataclass(frozen=True, repr=False)
@@ -83,7 +86,7 @@ class Computation:
     outcome
         `running`, `finished`, `failed`, `cancelled`, or `released` if the program has dropped unfinished futures.
     tasks
-        The number of tasks that it has submitted. This and the other counts are `None` during the first second.
+        The number of its tasks that work on data. This and the other counts are `None` during the first second.
     finished_tasks
         Those of them that have finished.
     failed_tasks
@@ -91,7 +94,7 @@ class Computation:
     is_exact
         False if more tasks may have finished than were counted, as after a change of the leader.
     seconds_left
-        An estimate, or `None` if that cannot be known.
+        An estimate, or `None` if that cannot be known, as while one of your functions has not run yet.
     functions
         The time by function, with the costliest first.
     error

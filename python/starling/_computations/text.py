@@ -6,12 +6,14 @@ import dataclasses
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from starling._computations.counts import Counts
+from starling._computations.counts import Counts, TimeLeft
 from starling._computations.live import LiveComputation
 from starling._computations.records import Outcome
 
 _FUNCTIONS_MAX: Final = 3
 _NAME_CHARACTERS_MAX: Final = 32
+_LOWER_BOUND_SECONDS_MIN: Final = 2.0
+"""A lower bound that counts down to the last second would read as a promise."""
 _SEPARATOR: Final = " | "
 _VERBS: Final[dict[Outcome, str]] = {
     "failed": "Failed after",
@@ -36,15 +38,23 @@ def describe_progress(computations: Sequence[LiveComputation], earlier: Sequence
         return Progress(None, f"Running for {parts[0]}")
     done = counts.total.finished + counts.total.failed
     parts.insert(0, f"{'' if counts.is_exact else 'at least '}{done:,} of {counts.total.tasks:,} tasks")
-    estimates = [each.estimate_seconds_left() for each in (*computations, *earlier) if each.ended_at is None]
-    if estimates and None not in estimates:
-        seconds_left = max([1.0, *filter(None, estimates)])
-        parts[-1] += f", about {format_seconds(seconds_left, decimals=0)} left"
+    estimates = [each.estimate_time_left() for each in (*computations, *earlier) if each.ended_at is None]
+    parts[-1] += _describe_time_left(estimates)
     if counts.total.failed:
         parts.append(f"{counts.total.failed:,} failed")
     if function := counts.running_function():
         parts.append(_format_name(function))
     return Progress(done / counts.total.tasks, _SEPARATOR.join(parts))
+
+
+def _describe_time_left(estimates: Sequence[TimeLeft | None]) -> str:
+    known = [estimate for estimate in estimates if estimate is not None]
+    if not known:
+        return ""
+    seconds = max(estimate.seconds for estimate in known)
+    if len(known) == len(estimates) and not any(estimate.is_lower_bound for estimate in known):
+        return f", about {format_seconds(max(seconds, 1.0), decimals=0)} left"
+    return f", at least {format_seconds(seconds, decimals=0)} left" if seconds >= _LOWER_BOUND_SECONDS_MIN else ""
 
 
 @dataclasses.dataclass(frozen=True)

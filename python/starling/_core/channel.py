@@ -14,10 +14,10 @@ import select
 import threading
 import weakref
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from starling import errors
-from starling._core import computation_context
+from starling._core import computation_context, seen_failures
 from starling._core.background_warnings import show_warning
 from starling._core.deferral import Deferrals
 from starling._core.finishing_calls import FinishingCalls
@@ -28,9 +28,6 @@ from starling._core.task import FINISHED, LOST, PENDING, Failure, Fetch, RaisedF
 from starling._protocol import error_format, wire
 from starling._protocol.task_keys import TaskKeys
 from starling._protocol.wire import Connection, Frame, Value
-
-if TYPE_CHECKING:
-    from starling._graph.failed_graph import FailedGraph
 
 _COMPLETION_KINDS: Final = (wire.VALUE, wire.ENDED, wire.FAILED)
 _OUTSIDE_OF_TASKS: Final = contextlib.nullcontext()
@@ -54,8 +51,9 @@ class Channel:
         self._awaited: dict[int, threading.Event | Latch] = {}
         self.failures = 0
         """The number of times that a task has failed or was cancelled."""
-        self.last_failure: RaisedFailure | FailedGraph | None = None
-        """For `Client.debug`."""
+        self.last_raised: RaisedFailure | None = None
+        self.last_answers: dict[str, bytes] = {}
+        """The latest response to each request in `rpc_request.REMEMBERED`."""
         self.has_futures_of_writes = False
         """True once the user has got futures of a Dask graph with a known write."""
         self._failure_waiters: set[Latch] = set()
@@ -100,6 +98,9 @@ class Channel:
             try:
                 bar = computation_context.bar.get()
                 return event.wait(timeout) if bar is None else bar.wait(event, timeout)
+            except KeyboardInterrupt:
+                seen_failures.note_other(seen_failures.INTERRUPTED)
+                raise
             finally:
                 self._awaited.pop(thread, None)
                 self._connection.has_waited = True
@@ -171,7 +172,7 @@ class Channel:
 
     def _failure_of(self, task: Task, body: bytes) -> Failure:
         failure = Failure.of(body)
-        if failure.reason == errors.RAISED or failure.has_killed_process:
+        if failure.reason in (errors.RAISED, errors.TIMED_OUT) or failure.has_killed_process:
             failure.task = weakref.ref(task)
         if failure.has_killed_process:
             dependent, _, key = self._cause

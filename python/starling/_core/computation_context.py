@@ -34,6 +34,11 @@ def in_this_computation(function: Callable[[], _T]) -> Callable[[], _T]:
     return functools.partial(_call_in, computation.get(), function)
 
 
+def as_chore(function: Callable[[], _T]) -> _T:
+    """Calls a function whose tasks do no work on the user's data, so that no computation counts them."""
+    return _call_in(None, function)
+
+
 def _call_in(owner: LiveComputation | None, function: Callable[[], _T]) -> _T:
     context = contextvars.copy_context()
     context.run(computation.set, owner)

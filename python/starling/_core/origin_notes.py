@@ -5,9 +5,10 @@ from __future__ import annotations
 import os
 import traceback
 import types
-from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeAlias
+from collections.abc import Sequence
+from typing import Any, Final, Protocol
 
+from starling._core.kept_calls import KeptCall
 from starling._protocol import exception_pickles, tracebacks
 from starling._protocol.urls import without_credentials
 from starling.errors import KilledWorker, ProcessEnded
@@ -15,8 +16,24 @@ from starling.errors import KilledWorker, ProcessEnded
 _STANDARD_LIBRARY: Final = os.path.dirname(os.__file__) + os.sep
 _PACKAGE_FOLDERS: Final = ("/site-packages/", "/dist-packages/")
 
-Origins: TypeAlias = Callable[[Any, types.CodeType | None], str | None]
-"""Takes the key of a failed task and the user's function in it. Describes its data, if the task is of one graph."""
+
+class Origins(Protocol):
+    """Knows the tasks of one graph."""
+
+    def __call__(self, key: Any, code: types.CodeType | None, /) -> str | None:
+        """Takes the key of a failed task and the user's function in it. Describes its data."""
+
+    def find_call(self, key: Any) -> KeptCall | None:
+        """For a delayed call."""
+
+
+class OriginNote(str):
+    """Unlike other notes, it may be shown on the dashboard."""
+
+    __slots__ = ()
+
+    def __reduce_ex__(self, _protocol: object) -> tuple[Any, ...]:
+        return str, (str(self),)
 
 
 def add_note(error: BaseException, key: Any, graphs: Sequence[Origins], replaced: str | None = None) -> str | None:
@@ -31,7 +48,7 @@ def add_note(error: BaseException, key: Any, graphs: Sequence[Origins], replaced
     note = start + (place or describe_task(key))
     others = [other for other in exception_pickles.notes_of(error) if other not in (note, replaced)]
     # The class may be frozen.
-    object.__setattr__(error, "__notes__", [*others, note])
+    object.__setattr__(error, "__notes__", [*others, OriginNote(note)])
     return note
 
 

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from starling import errors
+from starling._core import seen_failures
 from starling._core.task import Failure, Task
 from starling._protocol import error_format, exception_pickles, plain_pickles, wire
 
@@ -25,6 +26,7 @@ def load(task: Task, resolve: plain_pickles.Resolve | None = None) -> Any:
     if fetch.arrived is not None:
         task._session.wait_for(fetch.arrived)
     if fetch.failure is not None:
+        seen_failures.note_other(seen_failures.NOT_OF_FUNCTION)
         raise exception(fetch.failure)
     assert fetch.value is not None
     try:

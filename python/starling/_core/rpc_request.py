@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
 from starling._core.latch import Latch
@@ -13,6 +13,9 @@ from starling._protocol import wire
 if TYPE_CHECKING:
     from starling._core.channel import Channel
     from starling._core.task import Failure
+
+REMEMBERED: Final = ("scheduler", "workers")
+"""The requests whose latest answers a session keeps, for a `repr`."""
 
 
 class RpcRequest:
@@ -98,6 +101,8 @@ class RpcRequest:
     def _arrive(self, body: bytes | None, failure: Failure | None = None) -> None:
         """Stores the response, with the session's lock held."""
         self._body, self._failure = body, failure
+        if self._name in REMEMBERED and body is not None and body.startswith((b'{"ok":[', b'{"ok":{')):
+            self._session.last_answers[self._name] = body
         self.arrived.set()
         if self.on_arrival is not None:
             self.on_arrival()

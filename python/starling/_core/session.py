@@ -18,6 +18,7 @@ from starling._core.channel import Channel
 from starling._core.computation_context import with_computation
 from starling._core.deferral import Deferrals
 from starling._core.finishing_calls import FinishingCalls
+from starling._core.kept_calls import KeptCall
 from starling._core.known_writes import KnownWrites
 from starling._core.large_errors import LargeErrors
 from starling._core.rpc_request import RpcRequest
@@ -29,11 +30,13 @@ from starling._protocol.task_keys import with_key, with_keys
 from starling._protocol.wire import Buffer, Connection
 
 if TYPE_CHECKING:
+    from starling._clusters.deploy.program_watch import ProgramWatch
     from starling._computations.log import ComputationLog
 
 _SUBMIT: Final = struct.Struct("<II")
 _FIRE_AND_FORGET_BATCH_MAX: Final = 100_000
 """The maximum number of tasks per fire-and-forget request."""
+_RECENT_CALLS_MAX: Final = 8192
 _SCATTERED_MIN: Final = 1024 * 1024
 """The size from which a call's arguments are scattered to a worker, instead of passing through the scheduler."""
 
@@ -64,6 +67,10 @@ class Session(Channel):
         """True if the other side keeps a tally for each computation. A node and an older companion do not."""
         self.computations: ComputationLog | None = None
         """Created by the first computation."""
+        self.recent_calls: deque[tuple[Any, KeptCall]] = deque(maxlen=_RECENT_CALLS_MAX)
+        """The keys and the kept arguments of the last calls of `submit` and `map`."""
+        self.program_watch: ProgramWatch | None = None
+        """Set if the workers are those of this program's local cluster."""
         self.code = CodeSender()
         self.deferrals = Deferrals(self)
         self.large_errors = LargeErrors(self)
@@ -93,6 +100,8 @@ class Session(Channel):
         task = self.new_task(key)
         if self.scopes.by_thread:
             self.scopes.own([task])
+        if inputs and is_listed:
+            task.stored_inputs = [each for each in inputs if isinstance(each, Task) and each.is_stored]
         if inputs and self.code.has_holders:
             task.code = self.code.holder_among(inputs)
         self.keys.recent.append((task.number, key))
@@ -260,7 +269,9 @@ class Session(Channel):
 
     def store(self, key: Any, pieces: Sequence[Buffer], options: bytes = b"") -> Task:
         """Scatters unlisted buffers that need no modules."""
-        return self.request(wire.SCATTER, key, pieces, self._prefix(options))
+        task = self.request(wire.SCATTER, key, pieces, self._prefix(options))
+        task.is_stored = True
+        return task
 
     def send_ahead(self, key: Any, pieces: Sequence[Buffer]) -> Task:
         """Scatters an unlisted value as an input of tasks that are about to be submitted."""
@@ -475,6 +486,8 @@ class Session(Channel):
         self._prepare_cancellation(tasks)
         self.rpc("restart", timeout)
         self.code.note_restart()
+        if self.program_watch is not None:
+            self.program_watch.note_restart()
         failure = Failure(errors.CANCELLED, "the task was dropped by a restart: submit it again")
         with self._lock:
             callbacks = [callback for task in tasks for callback in task._set_done(CANCELLED, None, failure)]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import struct
 import weakref
 from collections import deque
@@ -9,8 +10,10 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling import errors
-from starling._core import origin_notes
+from starling._core import origin_notes, seen_failures, task_context
+from starling._core.kept_calls import KeptCall
 from starling._core.latch import Latch
+from starling._core.seen_failures import SeenFailure
 from starling._protocol import error_format, exception_pickles, serialization, wire
 from starling._protocol.wire import Buffer, Received
 
@@ -32,9 +35,8 @@ _UNCUT_IS_LOST: Final = (
 
 
 class RaisedFailure(NamedTuple):
-    """A failure whose exception the program has got. It keeps neither alive."""
+    """A failure whose exception has been built, for the graph of its task. It does not keep the exception alive."""
 
-    task: weakref.ref[Task]
     key: Any
     """That of the task or step that has failed first, if it is known."""
     has_killed_process: bool
@@ -53,7 +55,7 @@ class Failure:
         self.key: Any = None
         """The key of the task that has killed its workers, if that is the reason."""
         self.task: weakref.ref[Task] | None = None
-        """Set if a function has raised, or has killed its process."""
+        """Set if a function has raised, has timed out, or has killed its process."""
         self.load_uncut: Callable[[], bytes | None] | None = None
         """Set if `pickled` is cut. It waits for the rest: see `large_errors.py`."""
 
@@ -76,8 +78,8 @@ class Failure:
         """That of the task or step that has failed first, if it is known."""
         return error_format.key_of(self.pickled) if self.key is None else self.key
 
-    def exception(self) -> BaseException:
-        """A new exception object each time, since raising one changes it."""
+    def exception(self, is_seen: bool = True) -> BaseException:
+        """A new exception object each time, since raising one changes it. If it `is_seen`, `Client.debug` takes it."""
         uncut = self.load_uncut() if self.load_uncut else None
         error = error_format.unpack(self.reason, self.text, self.pickled, uncut_records=uncut)
         if self.load_uncut and uncut is None:
@@ -89,11 +91,28 @@ class Failure:
         if origins or isinstance(task_key, tuple):
             note = origin_notes.add_note(error, task_key, origins)
         if task is not None:
-            raised = RaisedFailure(weakref.ref(task), task_key, self.has_killed_process, id(error), note)
-            task._session.last_failure = raised
+            task._session.last_raised = RaisedFailure(task_key, self.has_killed_process, id(error), note)
+            add_call_note(error, task_key, task=task)
+        # A closed client's own threads get such an error, and it can debug nothing.
+        if is_seen and self.reason != errors.CLUSTER_LOST:
+            other = SeenFailure(seen_failures.NOT_OF_FUNCTION)
+            seen_failures.note(other if task is None else task.as_seen_failure(error))
         if self.key is not None and isinstance(error, errors.KilledWorker):
             error.task = self.key
         return error
+
+
+def add_call_note(error: BaseException, key: Any, task: Task | None = None, call: KeptCall | None = None) -> None:
+    """Names the arguments of the call with this key, which is given, or whose failure the task has."""
+    # The notes of an exception that leaves a task reach the dashboard.
+    if key is None or task_context.current_slot() is not None:
+        return
+    # Nothing may replace the user's exception, such as an import without a free file descriptor.
+    with contextlib.suppress(Exception):
+        from starling._core import call_notes
+
+        if found := (call if task is None else call_notes.find_call(task, key)):
+            call_notes.add_note(error, found)
 
 
 class Task:
@@ -107,12 +126,14 @@ class Task:
         "_session",
         "_successor",
         "_value",
+        "call",
         "code",
         "computations",
         "dataset",
         "failure",
         "fingerprint",
         "is_named",
+        "is_stored",
         "key",
         "number",
         "origins",
@@ -120,6 +141,7 @@ class Task:
         "serial",
         "sources",
         "status",
+        "stored_inputs",
         "submission",
     )
 
@@ -139,6 +161,12 @@ class Task:
         """While it is pending: those that have returned a future of it."""
         self.origins: tuple[origin_notes.Origins, ...] = ()
         """Until it has finished: describe the tasks of the graphs whose failures it would get."""
+        self.call: KeptCall | None = None
+        """Until it has finished: the arguments of `submit` or `map` that the note on its failure may name."""
+        self.is_stored = False
+        """True for a value that the client has sent, and that the cluster cannot compute again."""
+        self.stored_inputs: Sequence[Task] = ()
+        """Until it has finished: those inputs of its call that are such values, which `Client.debug` needs."""
         self._session = session
         self.number = number
         """The number under which the cluster knows the task."""
@@ -194,7 +222,13 @@ class Task:
         if not self._session.wait_for(done, timeout, flags):
             raise self.timeout_error()
 
+    def as_seen_failure(self, error: BaseException | None = None) -> SeenFailure:
+        if self.failure is None or self.failure.task is None:
+            return SeenFailure(seen_failures.NOT_OF_FUNCTION, weakref.ref(self._session))
+        return SeenFailure.of(self, error)
+
     def timeout_error(self) -> TimeoutError:
+        seen_failures.note_other(seen_failures.TIMED_OUT)
         reason = self._session.no_python_reason or "it is still running, and you can wait again"
         return TimeoutError(f"{self.key} has not finished in time: {reason}")
 
@@ -246,6 +280,8 @@ class Task:
             computation.note_settled(self.serial, status, failure)
         self.computations = ()
         self.status, self._value, self.failure = status, value, failure
+        if status != ERROR:
+            self.call, self.stored_inputs = None, ()
         if failure is None:
             self.origins = ()
         else:
@@ -287,7 +323,12 @@ class Fetch:
 
     def load(self, session: Session, timeout: float | None = None) -> Any:
         """Waits for the value."""
-        return serialization.loads(self.pieces(session, timeout))
+        pieces = self.pieces(session, timeout)
+        try:
+            return serialization.loads(pieces)
+        except Exception:
+            seen_failures.note_other("its task has finished, but the result cannot be loaded")
+            raise
 
     def pieces(self, session: Session, timeout: float | None = None) -> list[Buffer]:
         """Waits for the serialized value: the pickle and its out-of-band buffers."""

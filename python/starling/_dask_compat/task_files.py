@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from starling._dask_compat.flat_tasks import flatten_with_keys
+from starling._dask_compat.flat_tasks import Kind, flatten_with_keys
+from starling._dask_compat.known_functions import Access
 from starling._dask_compat.lazy_tasks import LayerTask, LazyTask
+from starling._dask_compat.task_access import AccessFinder
 from starling._protocol import serialization
 
 _DEPTH_MAX: Final = 12
@@ -27,6 +29,36 @@ def find_files(node: Any) -> frozenset[str]:
     for literal in literals:
         if type(literal) not in _PLAIN:
             files.update(_paths_in(literal, _DEPTH_MAX, _ITEMS_MAX))
+    return frozenset(files)
+
+
+def find_files_of_readers(node: Any, finder: AccessFinder) -> frozenset[str] | None:
+    """For a task that also writes: the files among the arguments of its known readers. `None` for an unknown form."""
+    try:
+        task, _ = flatten_with_keys(node.expand() if isinstance(node, LazyTask) else node)
+    except ValueError:
+        return None
+    structure = task.structure
+
+    def operands_of(call: int, kind: Kind) -> list[int]:
+        return [index for found, index in map(structure.resolve, structure.calls[call][0]) if found == kind]
+
+    def accesses_of(call: int) -> set[Access]:
+        literals = [task.literals[index] for index in operands_of(call, Kind.LITERAL)]
+        return {finder.of_value(literal) for literal in literals if callable(literal)}
+
+    # The arguments of a reader may be lists, which further calls build.
+    stack = [call for call in range(len(structure.calls)) if Access.READS in accesses_of(call)]
+    files: set[str] = set()
+    seen = set(stack)
+    while stack:
+        call = stack.pop()
+        if Access.WRITES in accesses_of(call):
+            return None
+        for index in operands_of(call, Kind.LITERAL):
+            files.update(_paths_in(task.literals[index], _DEPTH_MAX, _ITEMS_MAX))
+        stack += set(operands_of(call, Kind.CALL)) - seen
+        seen.update(stack)
     return frozenset(files)
 
 

@@ -16,7 +16,7 @@ from starling._dask_compat.graphs import Alias, DataNode, Graph, GraphNode, Task
 from starling._dask_compat.known_functions import Access
 from starling._dask_compat.lazy_tasks import ChainTask, LayerTask, LazyTask, fused_key_of
 from starling._dask_compat.task_access import AccessFinder
-from starling._dask_compat.task_files import find_files
+from starling._dask_compat.task_files import find_files, find_files_of_readers
 
 _ANCESTORS_MAX: Final = 1000
 _NO_FILES: Final[frozenset[str]] = frozenset()
@@ -58,7 +58,7 @@ class GraphOutline:
         self._subgraphs: dict[Any, tuple[Any, ...]] = {}
         """Those of each task that Dask has fused."""
         self._files: dict[Any, frozenset[str] | None] = {}
-        """Only for tasks with files. `None` if one may be written, or if there may be others."""
+        """Only for tasks with files. `None` if there may be others."""
         self._layers: dict[Hashable, _Layer] = {}
         self._partitionwise = _partitionwise_names(optimized)
         finder = AccessFinder()
@@ -172,7 +172,7 @@ class _FileFinder:
         self._by_layer: dict[Any, frozenset[str] | None] = {}
 
     def find(self, kind: Hashable, node: Any) -> frozenset[str] | None:
-        """`None` if the task may write a file, or may have any."""
+        """Those that the task reads. `None` if it may have any."""
         if type(node) is not LayerTask or not (node.layer.pattern and node.layer.pattern.are_variables_immutable):
             return self._examine(kind, node)
         if node.layer not in self._by_layer:
@@ -194,7 +194,7 @@ class _FileFinder:
                 return files
             # A writer's literals also have its target.
             self._writes[kind] = self._finder.of_task(node) is Access.WRITES
-        return None if self._writes[kind] else files
+        return find_files_of_readers(node, self._finder) if self._writes[kind] else files
 
 
 def find_key(graph: Graph, task_key: Any) -> Any:

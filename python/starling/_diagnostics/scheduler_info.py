@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import json
+import sys
 import time
 import weakref
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
-from starling._core.rpc_request import RpcRequest
+from starling._core.latch import Latch
+from starling._core.rpc_request import REMEMBERED, RpcRequest
 from starling._core.session import Session
 
 if TYPE_CHECKING:
@@ -19,6 +22,10 @@ _SLOW_SECONDS: Final = 2.0
 _REUSE_SECONDS: Final = 30.0
 _slow_reports: Final[weakref.WeakKeyDictionary[Session, tuple[float, Any, Any]]] = weakref.WeakKeyDictionary()
 """The time, the services and the metrics of a session's last report, if it has waited for a node in vain."""
+_REPR_SECONDS: Final = 0.05
+"""A cluster that is well answers within this time."""
+_repr_requests: Final[weakref.WeakKeyDictionary[Session, list[Latch]]] = weakref.WeakKeyDictionary()
+"""The arrivals of a session's last requests for :func:`recall`."""
 _STARTED_VARIABLE: Final = "starling.scheduler.started"
 _start_times: Final[weakref.WeakKeyDictionary[Session, float | None]] = weakref.WeakKeyDictionary()
 
@@ -40,6 +47,33 @@ def describe(session: Session, cluster: Cluster | None, n_workers: int = -1) -> 
         "total_memory": sum(worker["memory_limit"] for worker in workers),
         "workers": {it["address"]: _describe_worker(it, metrics.get(it["id"], {}), cluster) for it in listed},
     }
+
+
+def request_overview(session: Session) -> list[Latch]:
+    """Asks for what :func:`recall` returns, without waiting."""
+    arrivals = _repr_requests[session] = [RpcRequest(session, name, {}).send().arrived for name in REMEMBERED]
+    return arrivals
+
+
+def recall(session: Session) -> dict[str, Any]:
+    """The latest answers to the requests `scheduler` and `workers`, as far as there are any, for a `repr`.
+
+    That must not depend on the cluster or on another thread: a debugger calls it while all threads are paused, with
+    any locks that they hold.
+    """
+    is_answering = all(arrived.is_set() for arrived in _repr_requests.get(session, ()))
+    if is_answering and not _may_be_paused() and not session._lock.locked():
+        with contextlib.suppress(errors.StarlingError):
+            ends_at = time.monotonic() + _REPR_SECONDS
+            for arrived in request_overview(session):
+                arrived.wait(max(ends_at - time.monotonic(), 0))
+    return {name: json.loads(body)["ok"] for name, body in session.last_answers.copy().items()}
+
+
+def _may_be_paused() -> bool:
+    """True under a debugger that is built on pydevd, which also stops the session's threads."""
+    find_debugger = getattr(sys.modules.get("_pydevd_bundle.pydevd_constants"), "get_global_debugger", None)
+    return find_debugger is not None and find_debugger() is not None
 
 
 def announce_start(session: Session, started: float) -> RpcRequest:

@@ -6,17 +6,20 @@ import contextlib
 import functools
 import math
 import types
-import weakref
 from collections.abc import Iterable
 from typing import Any, Final
 
-from starling._core import origin_notes
+from starling._core import computation_context, origin_notes
+from starling._core.kept_calls import Callee, KeptCall, keep_arguments
+from starling._core.seen_failures import FailedCall
 from starling._core.session import Session
-from starling._core.task import FINISHED, RaisedFailure, Task
-from starling._dask_compat import task_origins
+from starling._core.task import FINISHED, Task, add_call_note
+from starling._dask_compat import graphs, task_origins
+from starling._dask_compat.flat_tasks import EXECUTE_SUBGRAPH
 from starling._dask_compat.graphs import Graph, Lowered
 from starling._dask_compat.task_origins import GraphOutline
 from starling._graph.failed_graph import FailedGraph
+from starling._protocol.call_format import name_of
 from starling._protocol.error_format import CONTROL_ESCAPES
 from starling._protocol.urls import without_credentials
 
@@ -27,19 +30,22 @@ _GRAPHS_MAX: Final = 16
 def record_failure(session: Session, error: BaseException, expression: Any, lowered: Lowered) -> None:
     """If a task of the graph has failed with this exception: extends its note, and keeps the task for `Client.debug`.
     `expression` is what Dask has given to the scheduler."""
-    failure = session.last_failure
-    if not isinstance(failure, RaisedFailure) or failure.error_id != id(error) or failure.key is None:
+    failure, computation = session.last_raised, computation_context.computation.get()
+    if failure is None or failure.error_id != id(error) or failure.key is None:
         return
-    if (key := task_origins.find_key(lowered.graph, failure.key)) is None:
-        # The computation's own tasks end with it, but the user may keep the future that has failed.
-        if (failed := _find_failed_input(session, lowered.graph, failure.key)) is not None:
-            session.last_failure = failure._replace(task=weakref.ref(failed))
-        return
-    session.last_failure = FailedGraph(lowered.graph, key, failure.has_killed_process)
-    # A graph of an unknown form must cost only these details, and never replace the user's exception.
-    with contextlib.suppress(Exception):
-        describe = functools.partial(_describe, GraphOutline(lowered.graph, expression, lowered.expression))
-        origin_notes.add_note(error, failure.key, [describe], replaced=failure.note)
+    target: FailedCall | FailedGraph | None = None
+    if (key := task_origins.find_key(lowered.graph, failure.key)) is not None:
+        target = FailedGraph(lowered.graph, key, failure.has_killed_process)
+        # A graph of an unknown form must cost only these details, and never replace the user's exception.
+        with contextlib.suppress(Exception):
+            origins = _GraphOrigins(lowered, expression)
+            origin_notes.add_note(error, failure.key, [origins], replaced=failure.note)
+            add_call_note(error, failure.key, call=origins.find_call(failure.key))
+    # The computation's own tasks end with it, but the user may keep the future that has failed.
+    elif (failed := _find_failed_input(session, lowered.graph, failure.key)) is not None:
+        target = FailedCall.of(failed)
+    if target is not None and computation is not None and (seen := computation.handled_failure) is not None:
+        computation.handled_failure = seen._replace(target=target)
 
 
 def keep_outline(session: Session, tasks: list[Task], layers: Any, lowered: Lowered) -> None:
@@ -48,8 +54,7 @@ def keep_outline(session: Session, tasks: list[Task], layers: Any, lowered: Lowe
         return
     # A graph of an unknown form must cost only the details of a note.
     with contextlib.suppress(Exception):
-        outline = GraphOutline(lowered.graph, layers, lowered.expression)
-        _add_origins(session, tasks, (functools.partial(_describe, outline),))
+        _add_origins(session, tasks, (_GraphOrigins(lowered, layers),))
 
 
 def inherit_outlines(session: Session, tasks: Iterable[Task], inputs: Iterable[Task]) -> None:
@@ -76,6 +81,37 @@ def _find_failed_input(session: Session, graph: Graph, task_key: Any) -> Task | 
         if task.failure is not None and task.failure.cause_key == task_key:
             return task
     return None
+
+
+class _GraphOrigins:
+    """It refers to no task, function or future, and so keeps no data alive."""
+
+    def __init__(self, lowered: Lowered, layers: Any) -> None:
+        self._outline = GraphOutline(lowered.graph, layers, lowered.expression)
+        self._calls = _keep_delayed_calls(lowered.graph)
+
+    def __call__(self, key: Any, code: types.CodeType | None, /) -> str | None:
+        return _describe(self._outline, key, code)
+
+    def find_call(self, key: Any) -> KeptCall | None:
+        return self._calls.get(key)
+
+
+def _keep_delayed_calls(graph: Graph) -> dict[Any, KeptCall]:
+    calls: dict[Any, KeptCall] = {}
+    # The calls without keyword arguments share these, by the id of their function.
+    callees: dict[int, Callee] = {}
+    for key, node in graph.items():
+        if type(key) is not str or type(node) is not graphs.Task or node.func is EXECUTE_SUBGRAPH:
+            continue
+        if node.kwargs:
+            callee = Callee(name_of(node.func), node.func, node.kwargs)
+        elif (known := callees.get(id(node.func))) is None:
+            callee = callees[id(node.func)] = Callee(name_of(node.func), node.func, {})
+        else:
+            callee = known
+        calls[key] = callee, keep_arguments(node.args)
+    return calls
 
 
 def _describe(outline: GraphOutline, task_key: Any, code: types.CodeType | None) -> str | None:

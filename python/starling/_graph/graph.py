@@ -133,6 +133,10 @@ class TaskGraph:
     """The task keys of those that may get a second copy. Set by `find_speculative`."""
     function_names: dict[Key, str] = dataclasses.field(default_factory=dict)
     """The labels of the tasks that run a user's function, by their task keys. Set by `find_function_names`."""
+    users_calls: set[Key] = dataclasses.field(default_factory=set)
+    """The task keys of those that run a delayed call of the user's. Set by `find_function_names`."""
+    reads: set[Key] = dataclasses.field(default_factory=set)
+    """The task keys of those that call a known reader, and no user's function. Set by `find_function_names`."""
     wide_layers: set[Any] = dataclasses.field(default_factory=set)
     """The layers whose tasks are sent with templates. Set by `find_wide_layers`."""
     slow_layers: set[Any] = dataclasses.field(default_factory=set)

@@ -8,6 +8,7 @@ from typing import Any
 from dask import get_annotations
 from dask.utils import key_split
 
+from starling._core import computation_context
 from starling._core.task_options import _PRIORITY_MAX, _options, _timeout_ms, with_cores
 from starling._graph.graph import TASK_OPTIONS, Key, TaskGraph, layer_of
 from starling._protocol.task_keys import NATIVE_SUFFIX, TEMPLATE_LABEL, FlaggedOptions
@@ -35,6 +36,9 @@ class OptionEncoder:
         fused = (key for key, steps in graph.groups.items() if not graph.native.isdisjoint(steps))
         self._native = graph.native.union(map(graph.task_key, fused)) if graph.native else graph.native
         self._function_names = graph.function_names
+        self._users_calls, self._reads = graph.users_calls, graph.reads
+        computation = computation_context.computation.get()
+        self._users_labels = set() if computation is None else computation.users_labels
         self._speculative = graph.speculative
         self._by_label: dict[tuple[str, bool], bytes] = {}
 
@@ -42,9 +46,14 @@ class OptionEncoder:
         """For a task that reads split outputs, `part` is `[part number, number of parts, number of split inputs]`. If
         the last of these inputs are sets, their number and that of their members follow."""
         label = self._function_names.get(key)
+        is_users = label is not None or key in self._users_calls
         if label is None:
             # Dask's dashboard groups tasks in the same way. Passing the layer name lets `key_split` hit its cache.
             label = key_split(layer_of(key)) + (NATIVE_SUFFIX if key in self._native else "")
+            if key in self._reads and not label.startswith("read"):
+                label = f"read-{label}"
+        if is_users:
+            self._users_labels.add(label)
         entry = label, key in self._speculative
         if part is not None or key in self._by_key:
             return _encode({**self._common, **self._by_key.get(key, {})}, *entry, part)

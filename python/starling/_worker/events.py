@@ -89,6 +89,10 @@ class EventSocket:
         """Unlike with an event, the task's result does not wait for this."""
         self._write({"native_calls": {"process": process, "task": task, "calls": calls}})
 
+    def report_imports(self, process: int, task: int, seconds: float) -> None:
+        """The node needs this before the task's result."""
+        self._send({"imports": {"process": process, "task": task, "import_us": int(seconds * 1e6)}})
+
     def report_store_traffic(self, process: int, task: int, counters: Mapping[str, float]) -> None:
         self._write({"store_traffic": {"process": process, "task": task, "counters": counters}})
 

@@ -12,7 +12,7 @@ from starling._code import imported_sources
 from starling._core import task_context
 from starling._dask_compat import patching
 from starling._protocol.wire import Connection
-from starling._worker import ending, environment, slot
+from starling._worker import ending, environment, events, slot
 
 
 def main() -> None:
@@ -37,6 +37,13 @@ def main() -> None:
     if not options.fork_server:
         _attach(node_socket)
     patching.keep_warnings_for_clients()
+    if tools := os.environ.pop(task_context.TOOLS_VARIABLE, None):
+        if options.fork_server:
+            # Each process needs threads and files of its own for them.
+            return
+        from starling import _tools
+
+        _tools.start_in_worker(tools, _warn_of_tool)
     if os.environ.get(task_context.OBSERVE_VARIABLE):
         if options.fork_server:
             # A journal observes the imports of each process.
@@ -52,6 +59,10 @@ def main() -> None:
             _attach(node_socket := fork_server.serve(node_socket))
     slot.serve(Connection(node_socket))
     ending.finish()
+
+
+def _warn_of_tool(message: str) -> None:
+    events.warn_clients(message, message, (UserWarning,))
 
 
 def _attach(node_socket: socket.socket) -> None:

@@ -73,6 +73,7 @@ if TYPE_CHECKING:
     from starling.client import Client
 _SLOT_FRAME_KINDS: Final = (wire.HELLO, wire.CANCEL, wire.INPUT, wire.INPUTS, wire.RUN, wire.INVOKE, wire.UNPIN)
 """The frame kinds addressed to the slot itself, rather than to a client inside it."""
+_IMPORT_SECONDS_MIN: Final = 0.05
 _OPEN_INPUTS_MAX: Final = 32
 """The number of a task's inputs that may keep a descriptor open until they are loaded."""
 
@@ -281,6 +282,10 @@ class Slot:
                 recording.close()
             if raster_options.left_open:
                 raster_options.publish(thread)
+            if stack_history.import_seconds:
+                self._report_imports(number, stack_history.import_seconds.pop(thread, 0.0))
+            for after_task in task_context.after_each_task:
+                after_task()
             if patching.unsent_warnings:
                 send_patch_warnings()
             del self._running[thread], functions_by_thread[thread], task_keys.calls_by_thread[thread]
@@ -297,6 +302,12 @@ class Slot:
                 self._threads.mark_idle()
             elif self.turns is not None:
                 self.turns.end()
+
+    def _report_imports(self, task: int, seconds: float) -> None:
+        if seconds >= _IMPORT_SECONDS_MIN and self._process_number is not None and "takes_import_times" in self._hello:
+            event_socket = events.current()
+            event_socket.report_imports(self._process_number, task, seconds)
+            event_socket.flush()
 
     @property
     def memory_share(self) -> float:

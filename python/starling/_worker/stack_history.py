@@ -3,6 +3,8 @@
 A thread samples the stacks while there are tasks, and ends when there are none. It starts with a sample every 10 ms,
 and slows down to one every 100 ms, which then counts ten times. So short jobs have a profile, and long ones pay
 nearly nothing.
+
+The samples also tell how long a task imports. `crates/pyhost/src/start_up.rs` takes that out of its function's time.
 """
 
 from __future__ import annotations
@@ -36,6 +38,7 @@ _FRAMES_MAX: Final = 100
 """The maximum stack depth. Deeper stacks keep their outermost frames in a profile."""
 _TASK_RUNNER_MODULES: Final = ("starling._worker.slot", "starling._worker.store_waits.lending")
 """The module that calls the functions of tasks."""
+_IMPORT_SYSTEM: Final = "<frozen importlib._bootstrap>"
 _TOKEN: Final = re.compile("-[0-9a-f]{32}$")
 
 _Stack: TypeAlias = tuple[tuple[str, str, int, int], ...]
@@ -57,6 +60,9 @@ _stacks: Final[dict[_Stack, _Stack]] = {}
 
 sampling_lock: Final = threading.Lock()
 """Dask's `profile.lock`. While a program holds it, the sampling thread refers to no frame."""
+
+import_seconds: Final[dict[int, float]] = {}
+"""By the thread of each running task that was seen to import. The slot removes its entry."""
 
 is_sampling = False
 """While this is false, a slot calls :func:`start` before each task."""
@@ -84,6 +90,7 @@ def start() -> None:
 def _sample_until_idle() -> None:
     global is_sampling
     samples, busy_at = 0, time.monotonic()
+    importing: dict[int, float] = {}
     try:
         while functions_by_thread or time.monotonic() - busy_at < _IDLE_SECONDS:
             ticks = min(1 + samples // _SAMPLES_PER_SLOWDOWN, _TICKS_MAX)
@@ -91,11 +98,27 @@ def _sample_until_idle() -> None:
             samples += 1
             if functions_by_thread:
                 busy_at = time.monotonic()
-                if setting_without_import("distributed.worker.profile.enabled") is not False:
-                    with sampling_lock:
+                with sampling_lock:
+                    importing = _time_imports(importing, ticks)
+                    if setting_without_import("distributed.worker.profile.enabled") is not False:
                         _record(ticks)
+            else:
+                importing = {}
     finally:
         is_sampling = False
+
+
+def _time_imports(importing: dict[int, float], ticks: int) -> dict[int, float]:
+    """Takes and returns the time of the last sample, for each thread that was importing then."""
+    now, frames, found = time.monotonic(), current_frames(), {}
+    for thread in list(functions_by_thread):
+        codes = (frame.f_code for frame in task_frames(frames.get(main_thread.executing_thread(thread))))
+        if any(code.co_filename == _IMPORT_SYSTEM and code.co_name == "_find_and_load" for code in codes):
+            # A late sample counts in full only within an import. The task may have held the GIL before that.
+            seconds = now - importing[thread] if thread in importing else ticks * _TICK_SECONDS
+            import_seconds[thread] = import_seconds.get(thread, 0.0) + seconds
+            found[thread] = now
+    return found
 
 
 def _record(ticks: int) -> None:

@@ -12,6 +12,7 @@ from starling._core import addresses
 from starling._core.client_base import ClientBase
 from starling._core.durations import seconds
 from starling._core.event_loop import awaitable
+from starling._core.seen_failures import FailedCall
 from starling._core.task import ERROR, PENDING, Task
 from starling.future import Future, futures_of, wait_for
 
@@ -230,7 +231,8 @@ class DebuggingMethods(ClientBase):
         Parameters
         ----------
         future
-            A future or persisted collection that has failed. The default is the last error that the program has got.
+            A future or persisted collection that has failed. The default is the last failure that the program has
+            got, and never an earlier one.
         force
             True to go on if the task has killed its process, or if it or its inputs include a known write such as
             `to_zarr`. Once the client has had futures of such a write, any future may have it as an input.
@@ -238,7 +240,7 @@ class DebuggingMethods(ClientBase):
         Raises
         ------
         ValueError
-            No task has failed, its inputs are gone, or it needs `force`.
+            The last error is not that of a task's function, the task's inputs are gone, or it needs `force`.
 
         Examples
         --------
@@ -253,7 +255,8 @@ class DebuggingMethods(ClientBase):
 
         if future is None:
             return debug.debug_last_failure(cast("Client", self), force)
-        return debug.debug_task(_failed_task(future), force)
+        task = _failed_task(future)
+        return debug.debug_call(task._session, FailedCall.of(task), force)
 
     @awaitable
     def restart_workers(
@@ -294,6 +297,8 @@ class DebuggingMethods(ClientBase):
         outcomes = {name: max(by_id[id] for id in ids[name]) for name in names}
         if raise_for_error and (late := [name for name in names if outcomes[name] != "OK"]):
             raise TimeoutError(f"the workers {late} have left, or have not restarted after {timeout} s")
+        if self._session.program_watch is not None:
+            self._session.program_watch.note_restart()
         if self.cluster is not None:
             self.cluster._import_script()
         return outcomes
@@ -302,6 +307,6 @@ class DebuggingMethods(ClientBase):
 def _failed_task(future: Any) -> Task:
     futures = futures_of(future)
     wait_for(futures, None, len(futures))
-    if (failed := next((each for each in futures if each.status == ERROR), None)) is None:
+    if (failed := next((each for each in futures if each._task.status == ERROR), None)) is None:
         raise ValueError("No errored futures passed: use recreate_task_locally for a task that has not failed")
     return failed._task

@@ -9,7 +9,7 @@ from starling._computations.records import Computation
 from starling._core import event_loop
 from starling._core.assignable import assignable_property
 from starling._core.client_base import ClientBase
-from starling._core.task import CANCELLED, ERROR, Failure
+from starling._core.task import CANCELLED, ERROR
 from starling.future import Future, futures_of
 
 
@@ -93,9 +93,12 @@ class ResultMethods(ClientBase):
         finally:
             # A traceback that is kept must not keep them.
             del futures
-        if isinstance(gathered, Failure):
-            # Raised here, so that the traceback is short.
-            raise gathered.exception()
+        if isinstance(gathered, gathering.Raised):
+            try:
+                raise gathered.error
+            finally:
+                # Otherwise the exception would refer to itself through this frame.
+                del gathered
         return gathered
 
     @event_loop.awaitable_eagerly
@@ -164,5 +167,5 @@ class ResultMethods(ClientBase):
         >>> future.result()
         ''
         """
-        failed = [future._task for future in futures_of(futures) if future.status in (ERROR, CANCELLED)]
+        failed = [future._task for future in futures_of(futures) if future._task.status in (ERROR, CANCELLED)]
         self._session.retry(failed)

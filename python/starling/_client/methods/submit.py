@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import functools
 import itertools
+import operator
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling._client import foreign_futures
 from starling._computations.entry_points import starts_computation
-from starling._core import open_clients
+from starling._core import open_clients, seen_failures
 from starling._core.client_base import ClientBase
+from starling._core.computation_context import as_chore
 from starling._core.garbage_collection import paused_gc
+from starling._core.kept_calls import Callee, keep_calls
 from starling._core.scopes import Scope
 from starling._core.task_options import _options, _timeout_ms, pop_cores, with_cores, with_speculation
 from starling._protocol import call_format, serialization, wire
@@ -106,14 +109,26 @@ class SubmitMethods(ClientBase):
             return submit_actor(self, func, args, kwargs, options, key)
         options = with_speculation(options, function.name)
         resumable = self._journal().plan_calls(func, function, kwargs, pure)
-        return self._submit(function, args, kwargs, key, pure, options, resumable)
+        try:
+            future = self._submit(function, args, kwargs, key, pure, options, resumable)
+        except Exception:
+            seen_failures.note_other(seen_failures.NOT_OF_FUNCTION)
+            raise
+        keep_calls(Callee(function.name, func, kwargs), [future._task], [args])
+        return future
 
     def _pickle_function(self, func: Callable[..., Any]) -> call_format.PickledFunction:
         """Pickles a function, whose calls get new keys after a module has been reloaded. Raises `ClusterLost` if the
         client is closed."""
         if self._session.is_over and self not in open_clients.all_open():
             raise ClusterLost("the client was closed: create a new Client")
-        function, code = call_format.pickle_function(func), self._session.code
+        if self._session.program_watch is not None:
+            self._session.program_watch.check()
+        try:
+            function, code = call_format.pickle_function(func), self._session.code
+        except Exception:
+            seen_failures.note_other(seen_failures.NOT_OF_FUNCTION)
+            raise
         code.refresh()
         if code.version:
             function.vary_keys(code.version)
@@ -212,6 +227,7 @@ class SubmitMethods(ClientBase):
         [8, 9, 4]
         """
         function = self._pickle_function(func)
+        name = function.name
         if isinstance(key, str):
             function.name = key
         workers = [workers] if isinstance(workers, str) else list(workers or ())
@@ -234,13 +250,17 @@ class SubmitMethods(ClientBase):
             options = with_speculation(options, function.name)
             resumable = self._journal().plan_calls(func, function, kwargs, pure)
             if _should_share(func, function, len(calls)):
-                self._share_function(function, options_of("function"))
+                as_chore(functools.partial(self._share_function, function, options_of("function")))
             elif len(calls) >= _SHARED_FUNCTION_CALLS_MIN:
                 function.compress()
+            callee = Callee(name, func, kwargs)
             if kwargs and calls:
                 share = functools.partial(self._share_argument, len(calls), pure, options_of("argument"))
-                kwargs = {name: share(value) for name, value in kwargs.items()}
-            return self._submit_calls(function, calls, kwargs, keys, pure, options, resumable)
+                kwargs = {keyword: as_chore(functools.partial(share, value)) for keyword, value in kwargs.items()}
+            futures = self._submit_calls(function, calls, kwargs, keys, pure, options, resumable)
+            with paused_gc():
+                keep_calls(callee, list(map(operator.attrgetter("_task"), futures)), calls)
+            return futures
 
     def _submit_calls(
         self,

@@ -77,12 +77,15 @@ class Companion:
         inherited = {name: it for name, it in os.environ.items() if name == "STARLING_SECRET" or not is_ticket(it)}
         if _has_started:
             inherited["STARLING_NO_BUILD_NOTE"] = "1"
+        stdout, stderr = _open_output_relays() if "marimo" in sys.modules else (None, None)
         try:
             # A new session shields it from Ctrl-C in the terminal.
             self._process = subprocess.Popen(
                 command,
                 pass_fds=[child_socket.fileno(), *descriptors],
                 stdin=subprocess.PIPE if ticket else subprocess.DEVNULL,
+                stdout=stdout,
+                stderr=stderr,
                 start_new_session=True,
                 env={"STARLING_LOG": _LOG, **inherited, **environment},
             )
@@ -91,6 +94,8 @@ class Companion:
             raise errors.StarlingError(f"{command[0]} cannot be started: {error}") from error
         finally:
             child_socket.close()
+            for relay in filter(None, (stdout, stderr)):
+                os.close(relay)
         self.connection = Connection(parent_socket)
         try:
             if ticket and self._process.stdin:
@@ -165,6 +170,12 @@ class Companion:
         self.session.lose("this client was closed: create a new one")
         self.connection.close()
         _os.wait_or_kill(self._process, _EXIT_SECONDS + _HAND_OVER_SECONDS * self.session.has_fired)
+
+
+def _open_output_relays() -> tuple[int | None, int | None]:
+    from starling._clusters.deploy.marimo_output import is_in_cell, open_relay
+
+    return (open_relay(1), open_relay(2)) if is_in_cell() else (None, None)
 
 
 def _join_error(message: str, code: Any) -> errors.ClusterLost:

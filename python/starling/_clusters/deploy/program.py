@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import sys
@@ -47,7 +48,11 @@ class ClientProgram(NamedTuple):
     def of_this_process(cls, python_path: str = "") -> ClientProgram:
         """Describes this program, with the entries of `python_path` prepended to its `sys.path`."""
         entries = [entry for entry in sys.path if isinstance(entry, (str, os.PathLike))]
-        path = [os.path.abspath(entry) for entry in (*filter(None, python_path.split(os.pathsep)), *entries)]
+        path = []
+        for entry in (*filter(None, python_path.split(os.pathsep)), *entries):
+            # A relative one means nothing once the current folder is deleted.
+            with contextlib.suppress(FileNotFoundError):
+                path.append(os.path.abspath(entry))
         main = sys.modules.get("__main__")
         script, module = getattr(main, "__file__", None), getattr(getattr(main, "__spec__", None), "name", None)
         # The `__main__.py` of a package is a command, and not a library for tasks.

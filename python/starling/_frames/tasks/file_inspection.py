@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable, Hashable, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from starling._core.computation_context import as_chore
 from starling._frames.decline import require
 
 if TYPE_CHECKING:
@@ -61,6 +62,6 @@ class FileInspector:
         client = self._client
         if client is None or sum(len(call[0]) for call in calls) <= CLIENT_FILES_MAX or not self.can_run_tasks():
             return None
-        futures = [client.submit(function, *call, pure=False, priority=_PRIORITY) for call in calls]
+        futures = as_chore(lambda: [client.submit(function, *call, pure=False, priority=_PRIORITY) for call in calls])
         # Workers that run only queries may lack a package.
         return [None if future.exception() else future.result() for future in futures]

@@ -18,6 +18,7 @@ from collections.abc import Callable, Coroutine, Hashable
 from typing import Any, Final, TypeVar
 
 from starling import _os
+from starling._core import task_context
 from starling._dask_compat.sources import Repeat, repeat_for
 from starling._worker.store_waits import limits, requests
 
@@ -140,6 +141,9 @@ def _has_data(task: asyncio.Task[Any]) -> bool:
 
 
 def _may_copy(source: object) -> bool:
+    # A stop at a breakpoint looks like a stall.
+    if task_context.is_debugged:
+        return False
     is_allowed = limits.tasks_allow_copies() and limits.allows_repeats(source)
     return is_allowed and _has_room(source) and requests.allows_copy(len(_originals) + len(_copies))
 

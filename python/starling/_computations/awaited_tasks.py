@@ -1,0 +1,33 @@
+"""Counts futures of `submit` for a bar. They belong to no computation, so a slow wait for them gets an unlisted one."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from starling._computations.call_site import CallSite
+from starling._computations.live import LiveComputation
+from starling._computations.log import ComputationLog
+from starling._computations.records import Outcome
+from starling._core.task import ERROR, FINISHED, PENDING, Task
+
+
+def start_counting(tasks: Sequence[Task], started_at: float, earlier_finished: int = 0) -> LiveComputation:
+    """Counts these tasks and all that they depend on, until the caller ends the result. It keeps none of them alive."""
+    session = tasks[0]._session
+    log = ComputationLog.of(session)
+    computation = log.create("map", CallSite("", 0, "", None), is_blocking=True)
+    computation.is_listed, computation.earlier_finished = False, earlier_finished
+    computation.started_at = started_at
+    computation.uncounted_tasks = [task.number for task in tasks if task._session is session and task.is_sent]
+    log.add(computation)
+    return computation
+
+
+def outcome_of(tasks: Sequence[Task]) -> Outcome | None:
+    """`None` while one is pending."""
+    statuses = {task.status for task in tasks}
+    if PENDING in statuses:
+        return None
+    if ERROR in statuses:
+        return "failed"
+    return "finished" if statuses <= {FINISHED} else "cancelled"

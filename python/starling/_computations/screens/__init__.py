@@ -1,0 +1,38 @@
+"""Where the automatic bar appears: in a Jupyter kernel's cell, in marimo's, or in a terminal. Nowhere else."""
+
+from __future__ import annotations
+
+import sys
+import threading
+from typing import Protocol
+
+from starling._computations.screens.jupyter import JupyterBar
+from starling._computations.screens.marimo import MarimoCell
+from starling._computations.screens.terminal import Terminal, is_terminal
+from starling._computations.text import Progress, Summary
+
+
+class Screen(Protocol):
+    """The place of one blocking call's bar."""
+
+    def draw(self, progress: Progress) -> None: ...
+
+    def release(self) -> None:
+        """Undoes what must not outlast the call, in case :meth:`finish` does not follow."""
+
+    def finish(self, summary: Summary | None, advice: str | None) -> None:
+        """Replaces the bar by these lines, or erases it."""
+
+
+def find_screen(is_for_loop: bool = False) -> Screen | None:
+    """`None` if this thread has none. Another thread's bar would land in any cell, or on the main thread's line. If it
+    `is_for_loop`, the program runs while the bar is shown."""
+    in_marimo = getattr(sys.modules.get("marimo"), "running_in_notebook", None)
+    if in_marimo is not None and in_marimo():
+        return MarimoCell()
+    if threading.current_thread() is not threading.main_thread():
+        return None
+    get_ipython = getattr(sys.modules.get("IPython"), "get_ipython", None)
+    if get_ipython is not None and hasattr(shell := get_ipython(), "kernel"):
+        return JupyterBar(shell, is_for_loop)
+    return Terminal(sys.stderr) if is_terminal(sys.stderr) and not is_for_loop else None

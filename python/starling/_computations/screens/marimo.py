@@ -1,0 +1,38 @@
+"""The bar in a cell of marimo."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from typing import Any, Final
+
+from starling._computations.screens.formats import html_bar, html_lines
+from starling._computations.text import Progress, Summary
+
+_MARIMO_OUTPUTS_MAX: Final = 1000
+
+
+class MarimoCell:
+    """One of the outputs of a cell. The others stay."""
+
+    def __init__(self) -> None:
+        self._marimo: Any = sys.modules["marimo"]
+        self._index: int | None = None
+
+    def draw(self, progress: Progress) -> None:
+        self._show(html_bar(progress))
+
+    def release(self) -> None:
+        """A cell needs nothing undone."""
+
+    def finish(self, summary: Summary | None, advice: str | None) -> None:
+        self._show(html_lines(summary, advice))
+
+    def _show(self, markup: str) -> None:
+        output = self._marimo.Html(markup)
+        # marimo does not tell the number of outputs. It refuses any higher index, and appends at that one.
+        for index in range(_MARIMO_OUTPUTS_MAX if self._index is None else self._index, -1, -1):
+            with contextlib.suppress(IndexError):
+                self._marimo.output.replace_at_index(output, index)
+                self._index = index
+                return

@@ -1,0 +1,150 @@
+"""The failure that the program has got last, for `Client.debug`.
+
+Every error of a call that waits for the cluster replaces it, also one that cannot be debugged. Within a computation,
+Starling handles failures itself. So there, one counts only once the computation raises its exception.
+"""
+
+from __future__ import annotations
+
+import sys
+import traceback
+import types
+import weakref
+from collections import deque
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from starling._core import computation_context, task_context
+from starling._protocol import tracebacks
+
+if TYPE_CHECKING:
+    from starling._core.session import Session
+    from starling._core.task import Task
+    from starling._graph.failed_graph import FailedGraph
+
+_REMEMBERED_MAX: Final = 1000
+INTERRUPTED: Final = "it was an interrupt, and no task's failure"
+TIMED_OUT: Final = "it was the timeout of a wait, and no task's failure"
+NOT_OF_FUNCTION: Final = "it was not raised by the function of a Python task"
+_REPLACED: Final = "a later failure has taken its place, so repeat the computation"
+
+
+class FailedCall(NamedTuple):
+    """A failed task, whose call the companion knows. Unlike a future, it keeps no key taken."""
+
+    number: int
+    key: Any
+    """That of the task or step that has failed first, if it is known, and otherwise its own."""
+    has_killed_process: bool
+    stored_inputs: Sequence[Task]
+    may_write: bool
+    """True if it belongs to a blocking computation that may have writes. The session knows those of futures."""
+
+    @classmethod
+    def of(cls, task: Task) -> FailedCall:
+        assert task.failure is not None
+        computation = computation_context.computation.get()
+        may_write = computation is not None and task.serial > computation.number and task._session.writes.has_any
+        key = task.failure.cause_key or task.key
+        return cls(task.number, key, task.failure.has_killed_process, task.stored_inputs, may_write)
+
+
+class SeenFailure(NamedTuple):
+    target: FailedCall | FailedGraph | str
+    """A string says why it cannot be debugged."""
+    session: weakref.ref[Session] | None = None
+    error_id: int = 0
+    """That of its exception. It refers to none, since a traceback keeps the program's variables alive."""
+    code: types.CodeType | None = None
+    """That of the last frame of the task's traceback. Each exception has its own."""
+
+    @classmethod
+    def of(cls, task: Task, error: BaseException | None = None) -> SeenFailure:
+        return cls(FailedCall.of(task), weakref.ref(task._session), id(error), _last_rebuilt_code(error))
+
+    def without_inputs(self) -> SeenFailure:
+        if isinstance(self.target, FailedCall):
+            return self._replace(target=self.target._replace(stored_inputs=()))
+        return self if isinstance(self.target, str) else self._replace(target=_REPLACED)
+
+
+class _Latest(NamedTuple):
+    failure: SeenFailure
+    raised_before: tuple[int, ...]
+    """The ids of :func:`_raised_errors` at that time."""
+    next_serial: int
+    """The tasks of its session that have a higher one were submitted afterwards."""
+
+
+_latest: _Latest | None = None
+_remembered: Final[deque[SeenFailure]] = deque(maxlen=_REMEMBERED_MAX)
+"""For an exception that the program has got earlier, and raises now."""
+
+
+def note(failure: SeenFailure) -> None:
+    """Records that the caller hands this failure over."""
+    global _latest
+    computation = computation_context.computation.get()
+    if computation is not None and not (computation.is_blocking and computation.ended_at is not None):
+        computation.handled_failure = failure if computation.is_in_call else None
+    elif task_context.current_slot() is None:
+        session = None if failure.session is None else failure.session()
+        _latest = _Latest(failure, tuple(map(id, _raised_errors())), 0 if session is None else next(session._numbers))
+        if failure.code is not None:
+            _remembered.append(failure.without_inputs())
+
+
+def note_other(reason: str) -> None:
+    """For an error that cannot be debugged."""
+    note(SeenFailure(reason))
+
+
+def note_raised(error: BaseException, handled: SeenFailure | None) -> None:
+    """Follows a computation that has raised this error. `handled` is the last failure within it."""
+    if handled is not None and handled.error_id == id(error):
+        note(handled)
+    else:
+        note_other(INTERRUPTED if isinstance(error, KeyboardInterrupt) else NOT_OF_FUNCTION)
+
+
+def note_failed_among(tasks: Sequence[Task]) -> None:
+    """For failed tasks that the program has got without their exceptions. One that it has just seen stays."""
+    failure = None if _latest is None else _latest.failure
+    if failure is not None and isinstance(failure.target, FailedCall) and failure.session is not None:
+        session, number = failure.session(), failure.target.number
+        if any(task._session is session and task.number == number for task in tasks):
+            return
+    if tasks:
+        note(tasks[0].as_seen_failure())
+
+
+def note_status(task: Task) -> None:
+    """For a failed task whose status the program has read. That is news only if it is younger than the last failure."""
+    latest = _latest
+    is_same_session = latest is not None and latest.failure.session == weakref.ref(task._session)
+    if latest is None or not is_same_session or task.serial > latest.next_serial:
+        note(task.as_seen_failure())
+
+
+def find_latest() -> SeenFailure | None:
+    if (latest := _latest) is None:
+        return None
+    for error in _raised_errors():
+        code = _last_rebuilt_code(error)
+        if code is latest.failure.code and code is not None:
+            break
+        if code is not None and id(error) not in latest.raised_before:
+            return next((failure for failure in list(_remembered) if failure.code is code), latest.failure)
+    return latest.failure
+
+
+def _raised_errors() -> list[BaseException]:
+    """The exception that is being handled, and the one that a prompt has shown last."""
+    return [
+        error for error in (sys.exc_info()[1], getattr(sys, "last_value", None)) if isinstance(error, BaseException)
+    ]
+
+
+def _last_rebuilt_code(error: BaseException | None) -> types.CodeType | None:
+    frames = [frame for frame, _ in traceback.walk_tb(None if error is None else error.__traceback__)]
+    return frames[-1].f_code if frames and tracebacks.is_rebuilt(frames[-1]) else None
