@@ -1,4 +1,4 @@
-"""`IterationBar`: the bar of `as_completed` in a notebook. It lasts across the waits of a loop, whose body runs between.
+"""`IterationBar`: the bar of `as_completed` in a notebook. It stays while the body of the loop runs.
 
 A terminal has none, since the body may do anything to the screen.
 """

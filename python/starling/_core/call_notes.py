@@ -90,7 +90,7 @@ def _merge_omitted(parts: list[str]) -> list[str]:
 
 
 def _names_of(callee: Callee) -> Iterator[str]:
-    """The parameter of each positional argument. Those after the named ones are `*name`, or empty if that is unknown."""
+    """The parameter of each positional argument. After the named ones it is `*name`, or empty if that is unknown."""
     names: list[str] = []
     rest = ""
     if isinstance(code := callee.parameters, types.CodeType):

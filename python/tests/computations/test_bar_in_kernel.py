@@ -18,7 +18,8 @@ def kernel(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kernel]:
         kernel.value_of("""
             import time
             import dask
-            from starling import Client
+            from IPython.display import clear_output
+            from starling import Client, as_completed, wait
 
             client = Client(n_workers=1, threads_per_worker=1, dashboard_address=None)
 
@@ -40,6 +41,62 @@ def displays(cell: Cell) -> list[dict[str, str]]:
     updates = cell.contents("update_display_data")
     assert all(update["transient"] == first["transient"] for update in updates)
     return [message["data"] for message in (first, *updates)]
+
+
+def outputs(cell: Cell) -> list[str]:
+    """What a front end shows in the end, without the empty displays."""
+    shown: dict[object, str] = {}
+    for position, message in enumerate(cell.messages):
+        kind, content = message["msg_type"], message["content"]
+        if kind == "clear_output":
+            shown.clear()
+        elif kind == "stream":
+            shown[position] = content["text"].strip()
+        elif kind == "display_data" or (kind == "update_display_data" and content["transient"]["display_id"] in shown):
+            shown[content["transient"]["display_id"]] = content["data"]["text/plain"]
+    return [re.sub(r"^Done in [^|]+\| (\d+ tasks).*", r"\1", text) for text in shown.values() if text]
+
+
+def has_shown_bar(cell: Cell) -> bool:
+    messages = (*cell.contents("display_data"), *cell.contents("update_display_data"))
+    return any(re.search(r"<progress value.* of \d+ tasks", message["data"]["text/html"]) for message in messages)
+
+
+def test_a_bar_returns_after_clear_output(kernel: Kernel) -> None:
+    cell = kernel.run("for year in (1999, 2000):\n    clear_output(wait=True)\n    dask.compute(days())")
+    assert len(cell.contents("display_data")) == 2
+    assert outputs(cell) == ["10 tasks"]
+
+
+def test_a_bar_appears_below_what_was_printed(kernel: Kernel) -> None:
+    cell = kernel.run("for year in (1999, 2000):\n    print(year)\n    dask.compute(days())")
+    assert outputs(cell) == ["1999", "10 tasks", "2000", "10 tasks"]
+
+
+@pytest.mark.parametrize("block", ["client.gather(futures)", "wait(futures)", "for _ in as_completed(futures): pass"])
+def test_a_wait_for_submitted_futures_has_a_bar(kernel: Kernel, block: str) -> None:
+    cell = kernel.run(f"futures = [client.submit(measure, 0.5, pure=False) for _ in range(8)]\n{block}")
+    assert has_shown_bar(cell)
+    assert outputs(cell) == ["8 tasks"]
+
+
+@pytest.mark.parametrize("body", ["print('got')", "clear_output(wait=True); print('got')"])
+def test_the_bar_of_a_loop_follows_its_output(kernel: Kernel, body: str) -> None:
+    cell = kernel.run(f"for _ in as_completed(client.map(measure, [0.5] * 8, pure=False)): {body}")
+    assert has_shown_bar(cell)
+    *printed, last = outputs(cell)
+    assert (set(" ".join(printed).split()), last) == ({"got"}, "8 tasks")
+
+
+def test_a_loop_that_is_left_leaves_no_bar(kernel: Kernel) -> None:
+    cell = kernel.run("""
+        pending = as_completed(client.map(measure, [3, 3], pure=False))
+        for _ in pending:
+            break
+    """)
+    kernel.value_of("del pending, _")
+    assert cell.contents("display_data")
+    assert outputs(cell) == []
 
 
 def test_a_cell_has_one_display_that_ends_as_a_line(kernel: Kernel) -> None:

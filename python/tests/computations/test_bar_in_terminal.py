@@ -3,13 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
-import os
-import pty
 import re
-import struct
 import sys
-import termios
 import threading
 import time
 import traceback
@@ -24,6 +19,7 @@ import pytest
 from computation_tasks import SlowFileSystem, fetch, hold, nap
 from interrupts import interrupted_when
 from nodes import Nodes
+from terminal_emulator import Emulator, emulated_terminal
 from waiting import until
 
 from starling import Client, progress, wait
@@ -31,43 +27,15 @@ from starling import Client, progress, wait
 pytestmark = pytest.mark.slow
 
 
-class Screen:
-    """What a pseudo-terminal has received."""
-
-    def __init__(self) -> None:
-        self.text = ""
-
-    def read(self, descriptor: int) -> None:
-        # Linux reports the end as an error.
-        with contextlib.suppress(OSError):
-            while data := os.read(descriptor, 4096):
-                self.text += data.decode()
-
-    @property
-    def frames(self) -> list[str]:
-        return re.findall(r"\r([^\r\x1b]+)\x1b\[K", self.text)
-
-    @property
-    def lines(self) -> list[str]:
-        """What stays visible."""
-        visible = (line.rpartition("\r")[2].replace("\x1b[K", "") for line in self.text.split("\r\n"))
-        return list(filter(None, visible))
-
-
 @contextlib.contextmanager
-def terminal(columns: int = 100) -> Iterator[Screen]:
+def terminal(columns: int = 120) -> Iterator[Emulator]:
     """Makes a pseudo-terminal the standard error."""
-    controller, device = pty.openpty()
-    fcntl.ioctl(device, termios.TIOCSWINSZ, struct.pack("4H", 24, columns, 0, 0))
-    screen = Screen()
-    reader = threading.Thread(target=screen.read, args=(controller,))
-    reader.start()
-    try:
-        with open(device, "w") as stream, contextlib.redirect_stderr(stream):
-            yield screen
-    finally:
-        reader.join()
-        os.close(controller)
+    with (
+        emulated_terminal(columns) as (screen, device),
+        open(device, "w", closefd=False) as stream,
+        contextlib.redirect_stderr(stream),
+    ):
+        yield screen
 
 
 @pytest.fixture(autouse=True)
@@ -91,7 +59,7 @@ def meanwhile(action: Callable[[], None], gate: Path) -> Iterator[None]:
     thread.join()
 
 
-def open_when_shown(screen: Screen, text: str, gate: Path) -> contextlib.AbstractContextManager[None]:
+def open_when_shown(screen: Emulator, text: str, gate: Path) -> contextlib.AbstractContextManager[None]:
     return meanwhile(lambda: until(lambda: text in screen.text), gate)
 
 
@@ -128,6 +96,17 @@ def test_a_wait_for_futures_has_a_bar(client: Client, block: Callable[..., objec
         block(client.map(hold, [1], gate=tmp_path / "gate"))
     assert max(map(len, screen.frames)) < 18
     assert screen.lines[0].startswith("Done in")
+
+
+def test_a_wait_for_submitted_futures_counts_them_and_their_inputs(client: Client, tmp_path: Path) -> None:
+    earlier = client.computations()[-1:]
+    inputs = [client.submit(nap, number, 0.1, pure=False) for number in range(3)]
+    with terminal() as screen, open_when_shown(screen, "3 of 4 tasks", tmp_path / "gate"):
+        client.gather([client.submit(hold, inputs, tmp_path / "gate")])
+    (line,) = screen.lines
+    assert re.fullmatch(r"Done in [\d.]+ s \| 4 tasks \| .*hold.*", line)
+    assert "nap" in line
+    assert [each.number for each in client.computations()[-1:]] == [each.number for each in earlier]
 
 
 def test_a_compute_behind_a_persist_counts_its_tasks_too(client: Client, tmp_path: Path) -> None:

@@ -6,9 +6,9 @@ from xml.etree import ElementTree
 
 import pytest
 
-from starling._computations import screens
 from starling._computations.counts import Counts
 from starling._computations.repeated_reads import ParsedFiles, RepeatedReads, noticeable_read_seconds
+from starling._computations.screens.formats import html_lines
 from starling._computations.text import Summary, format_seconds
 
 
@@ -64,6 +64,12 @@ def test_a_name_has_nothing_internal(label: str, name: str) -> None:
     assert list(counts_of((label, 1, 1, 1)).functions) == [name]
 
 
+def test_chores_are_not_counted() -> None:
+    chores = ["starling_frame::read::csv::fingerprint_file", "starling_files::tasks::find_files", "list files"]
+    counts = counts_of(*[(label, 40, 40, 1) for label in chores], ("SELECT :: 1 scan", 10, 1, 1), ("publish", 1, 0, 0))
+    assert (list(counts.functions), counts.total.tasks, counts.total.finished) == (["scan", "publish"], 11, 1)
+
+
 def test_the_line_has_the_three_costliest_functions() -> None:
     counts = counts_of(("a", 1, 1, 0.02), ("b", 1000, 1000, 75), ("c", 1, 1, 3), ("d", 1, 1, 0.001))
     assert (
@@ -81,7 +87,7 @@ def test_the_line_says_when_counts_are_missing() -> None:
 def test_a_name_stays_text_in_a_short_line() -> None:
     counts = counts_of(*[(f"<b>\x1b{letter}" + "&" * 200, 1, 1, 1) for letter in "abc"])
     summary = Summary(1, "finished", 3, counts)
-    markup = screens._html_lines(summary, None)
+    markup = html_lines(summary, None)
     line = ElementTree.fromstring(markup)
     assert (len(line), line.text) == (0, summary.describe())
     assert line.text.isprintable()

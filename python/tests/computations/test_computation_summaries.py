@@ -7,12 +7,13 @@ from pathlib import Path
 from typing import Any
 
 import dask
+import dask.array as da
 import pytest
 from computation_tasks import fetch, hold
 from nodes import Nodes
 from waiting import until
 
-from starling import Client, wait
+from starling import Client, get_client, wait
 from starling._computations.publishing import ENDED_TOPIC, RUNNING_TOPIC
 
 pytestmark = pytest.mark.slow
@@ -37,6 +38,7 @@ def test_a_slow_computation_is_published_until_it_ends(nodes: Nodes, tmp_path: P
             2,
             0,
         )
+        assert isinstance(running["job"], int)
         (tmp_path / "gate").touch()
         wait(futures)
         until(lambda: messages(client, RUNNING_TOPIC)[-1] == [])
@@ -44,6 +46,32 @@ def test_a_slow_computation_is_published_until_it_ends(nodes: Nodes, tmp_path: P
         ((ended,),) = messages(client, ENDED_TOPIC)
     assert (ended["number"], ended["outcome"], ended["is_exact"]) == (running["number"], "finished", True)
     assert [(each["name"], each["finished_tasks"]) for each in ended["functions"]] == [("hold", 2)]
+
+
+def test_an_error_is_published_with_its_block_but_without_arguments(nodes: Nodes) -> None:
+    def calibrate(block: Any, path: str = "") -> Any:
+        error = ValueError("bad reading")
+        error.add_note("a note of the user's")
+        raise error
+
+    def call_nested(_: int) -> None:
+        get_client().submit(calibrate, 1, "/data/private-name.csv").result()
+
+    nodes.start_worker("worker")
+    with nodes.client() as client:
+        blocks = da.ones(4, chunks=4).map_blocks(calibrate, dtype=float)
+        wait(blocks.persist())
+        for call in (blocks.compute, dask.delayed(calibrate)(1, "/data/private-name.csv").compute):
+            with pytest.raises(ValueError, match="bad reading"):
+                call()
+        wait(client.map(calibrate, [1], path="/data/private-name.csv"))
+        wait(client.map(call_nested, [1]))
+    with nodes.client() as reader:
+        published = [each for message in messages(reader, ENDED_TOPIC) for each in message]
+        logs = str(reader.get_worker_logs())
+    notes = [each["error"]["note"] for each in sorted(published, key=lambda each: each["number"])]
+    assert [note.startswith("Raised in calibrate, on block (0,)") for note in notes[:2]] == [True, True]
+    assert "private-name" not in json.dumps(published) + logs
 
 
 def test_the_failures_of_a_closing_client_are_published_without_secrets(nodes: Nodes) -> None:

@@ -120,6 +120,27 @@ def test_the_note_has_the_file_of_a_block(tmp_path: Path) -> None:
     assert note == f"Raised in calibrate, on block (7,) = [700:800], from {tmp_path}/readings.nc"
 
 
+@pytest.mark.parametrize("write", ["to_parquet", "to_csv"])
+def test_a_failed_write_of_a_frame_names_its_input(tmp_path: Path, write: str) -> None:
+    for number in range(3):
+        pd.DataFrame({"reading": [748 + number]}).to_csv(tmp_path / f"{number}.csv", index=False)
+    frame = dd.read_csv(f"{tmp_path}/*.csv")
+    call = getattr(frame.map_partitions(calibrate, meta=frame._meta), write)
+    assert note_of_call(lambda: call(tmp_path / "out")).endswith(f", from {tmp_path}/2.csv")
+
+
+@pytest.mark.parametrize("blocks", [4, 1000])
+def test_a_failed_write_of_an_array_names_its_input_and_never_its_target(tmp_path: Path, blocks: int) -> None:
+    def write(array: da.Array, name: str) -> str:
+        checked = xr.Dataset({"reading": ("time", array.map_blocks(calibrate, dtype=int))})
+        return note_of_call(lambda: checked.to_netcdf(tmp_path / name))
+
+    xr.Dataset({"reading": ("time", np.arange(1000))}).to_netcdf(tmp_path / "readings.nc")
+    with xr.open_dataset(tmp_path / "readings.nc", chunks={"time": 1000 // blocks}) as dataset:
+        assert write(dataset.reading.data, "out.nc").endswith(f", from {tmp_path}/readings.nc")
+    assert "from" not in write(da.arange(1000, chunks=250), "other.nc")
+
+
 @pytest.mark.parametrize(
     ("path", "shown"),
     [

@@ -1,0 +1,141 @@
+"""Coverage and debuggers see the tasks of a local cluster, and showing a client needs no other thread."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import textwrap
+import time
+from pathlib import Path
+
+import pytest
+from debug_editor import debugging
+from nodes import TESTS
+from user_program import write_files
+from waiting import TIMEOUT_SECONDS, until
+
+from starling import Client
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("program")]
+
+MODEL = """\
+def scale(x):
+    return 2 * x
+
+def shift(x):
+    return x + 1
+"""
+LINE_IN_SCALE = 2
+PROGRAM = """\
+import os, time
+import model
+from starling import Client
+
+def wait_for(path):
+    while not os.path.exists(path):
+        time.sleep(0.02)
+
+if __name__ == "__main__":
+    with Client(n_workers=1, threads_per_worker=1, dashboard_address=None, {options}) as client:
+"""
+
+
+def write_program(folder: Path, body: str, options: str = "") -> Path:
+    program = PROGRAM.format(options=options) + textwrap.indent(textwrap.dedent(body).strip(), 8 * " ")
+    write_files(folder, {"model.py": MODEL, "job.py": program + "\n"})
+    return folder / "job.py"
+
+
+def run_python(folder: Path, *arguments: str, commands: str = "") -> str:
+    environment = {**os.environ, "PYTHONPATH": str(TESTS.parent)}
+    options = {"cwd": folder, "env": environment, "input": commands, "timeout": TIMEOUT_SECONDS}
+    ended = subprocess.run([sys.executable, *arguments], capture_output=True, text=True, **options)
+    assert ended.returncode == 0, ended.stderr
+    return ended.stderr
+
+
+@pytest.mark.parametrize(("concurrency", "missing"), [("multiprocessing", []), ("thread", [2, 5])])
+def test_coverage_measures_tasks_if_it_is_told_to(tmp_path: Path, concurrency: str, missing: list[int]) -> None:
+    body = """
+        client.submit(model.scale, 1).result()
+        client.submit(time.sleep, 600, task_timeout=0.1).exception()
+        client.submit(model.shift, 1).result()
+    """
+    write_program(tmp_path, body)
+    (tmp_path / "settings.ini").write_text(f"[run]\nconcurrency = {concurrency}\nparallel = true\ninclude = model.py\n")
+    assert "Warning" not in run_python(tmp_path, "-m", "coverage", "run", "--rcfile=settings.ini", "job.py")
+    run_python(tmp_path, "-m", "coverage", "combine")
+    run_python(tmp_path, "-m", "coverage", "json")
+    assert json.loads((tmp_path / "coverage.json").read_text())["files"]["model.py"]["missing_lines"] == missing
+
+
+@pytest.mark.parametrize("options", ["", "processes=False"])
+def test_a_task_stops_at_a_breakpoint_and_does_not_time_out(tmp_path: Path, options: str) -> None:
+    program = write_program(tmp_path, "assert client.submit(model.scale, 21, task_timeout=0.2).result() == 42", options)
+    with debugging(program, tmp_path / "model.py", LINE_IN_SCALE) as editor:
+        stop = editor.next_stop()
+        assert stop.variables()["x"] == "21"
+        time.sleep(1.5)
+        stop.resume()
+        editor.wait_for_success()
+    assert "breakpoints in tasks are not hit" not in editor.output
+
+
+def test_cancel_restart_and_close_end_a_task_at_a_breakpoint(tmp_path: Path) -> None:
+    body = """
+        for number, end in enumerate([lambda: future.cancel(), client.restart, client.close]):
+            pid = client.submit(os.getpid, pure=False).result()
+            future = client.submit(model.scale, number)
+            wait_for(f"stopped-{number}")
+            end()
+            while os.path.exists(f"/proc/{pid}/fd/0"):
+                time.sleep(0.02)
+    """
+    with debugging(write_program(tmp_path, body), tmp_path / "model.py", LINE_IN_SCALE) as editor:
+        for number in range(3):
+            editor.next_stop()
+            (tmp_path / f"stopped-{number}").touch()
+        editor.wait_for_success()
+
+
+def test_a_debugger_that_cannot_follow_gets_one_warning_and_sees_the_client(tmp_path: Path) -> None:
+    body = """
+        client.submit(model.scale, 1).result()
+        client.submit(model.scale, 2).result()
+        cluster = client.cluster
+        print("end")
+    """
+    program = write_program(tmp_path, body)
+    with debugging(program, program, len(program.read_text().splitlines()), subProcess=False) as editor:
+        stop = editor.next_stop()
+        variables = stop.variables()
+        stop.resume()
+        editor.wait_for_success()
+        until(lambda: "end" in editor.output)
+    assert "workers=1, threads=1" in variables["client"]
+    assert "1 workers" in variables["cluster"]
+    assert "Resuming other threads" not in editor.output
+    assert (editor.output.count("with processes=False"), editor.output.count("client.debug()")) == (1, 1)
+
+
+def test_pdb_with_a_breakpoint_gets_the_warning(tmp_path: Path) -> None:
+    write_program(tmp_path, "client.submit(model.scale, 1).result()")
+    assert "processes=False" in run_python(
+        tmp_path, "-m", "pdb", "job.py", commands="break model.py:2\ncontinue\nquit\n"
+    )
+
+
+def test_a_client_shows_itself_while_its_cluster_does_not_answer() -> None:
+    with Client(n_workers=1, threads_per_worker=1, dashboard_address=None, set_as_default=False) as client:
+        until(lambda: "workers=1" in repr(client))
+        shown, companion = repr(client), client.cluster._companion._process
+        companion.send_signal(signal.SIGSTOP)
+        try:
+            assert repr(client) == shown
+            with client._session._lock:
+                assert repr(client) == shown
+        finally:
+            companion.send_signal(signal.SIGCONT)
