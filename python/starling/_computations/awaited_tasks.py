@@ -12,14 +12,16 @@ from starling._core.task import ERROR, FINISHED, PENDING, Task
 
 
 def start_counting(tasks: Sequence[Task], started_at: float, earlier_finished: int = 0) -> LiveComputation:
-    """Counts these tasks and all that they depend on, until the caller ends the result. It keeps none of them alive."""
+    """Counts these tasks and all that they depend on, until the caller ends the result."""
     session = tasks[0]._session
     log = ComputationLog.of(session)
     computation = log.create("map", CallSite("", 0, "", None), is_blocking=True)
     computation.is_listed, computation.earlier_finished = False, earlier_finished
     computation.started_at = started_at
-    computation.uncounted_tasks = [task.number for task in tasks if task._session is session and task.is_sent]
+    computation.uncounted_tasks = [task for task in tasks if task._session is session and task.is_sent]
     log.add(computation)
+    if not computation.number_field:
+        computation.uncounted_tasks = ()
     return computation
 
 

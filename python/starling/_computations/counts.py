@@ -92,6 +92,8 @@ class Counts:
     is_exact: bool = True
     end_ages: tuple[float, ...] = ()
     """The seconds since the latest tasks have ended, the earliest first."""
+    unnamed_tasks: int = 0
+    """The finished tasks in `total` whose functions are not known."""
     chore_seconds: float = 0.0
     cluster_threads: int = 0
     job: int | None = None
@@ -121,9 +123,14 @@ class Counts:
         counts = cls()
         for part in parts:
             counts.is_exact &= part.is_exact
+            counts.add_unnamed(part.unnamed_tasks)
             for name, function in part.functions.items():
                 counts._add(name, function)
         return counts
+
+    def add_unnamed(self, finished_tasks: int) -> None:
+        self.unnamed_tasks += finished_tasks
+        self.total.add(FunctionCounts(finished_tasks, finished_tasks))
 
     def _add(self, name: str, function: FunctionCounts) -> None:
         self.functions.setdefault(name, FunctionCounts()).add(function)

@@ -43,7 +43,7 @@ class _FailureFields(NamedTuple):
 
 
 class LiveComputation:
-    """After its call has returned, it refers to no task, frame or graph."""
+    """After its call has returned, it refers to no task, frame or graph, apart from `uncounted_tasks`."""
 
     # The defaults are those of the class, so that a short computation sets few attributes.
     number_field = b""
@@ -54,8 +54,8 @@ class LiveComputation:
     has_final_counts = False
     is_listed = True
     """False if it only counts some awaited futures for a bar. Then it is neither in the history nor published."""
-    uncounted_tasks: Sequence[int] = ()
-    """For such a one: the numbers of those tasks, until the monitor has had their ancestors tallied."""
+    uncounted_tasks: Sequence[Task] = ()
+    """For such a one: those tasks, until the monitor has had their ancestors tallied."""
     earlier_finished = 0
     """For such a one: the futures that are done and gone, and that its tally does not know."""
     is_in_call = True
@@ -145,6 +145,8 @@ class LiveComputation:
             self.outcome, self.ended_at = outcome, time.monotonic()
         # An empty set keeps the memory of its former members.
         self._unsettled.clear()
+        if self.uncounted_tasks:
+            self.uncounted_tasks = ()
         if self.earlier:
             self.earlier = frozenset()
         if self.seconds < COUNTED_SECONDS_MIN:
@@ -154,8 +156,7 @@ class LiveComputation:
         # The tasks that nobody has seen to end may have ended unseen, or have become unnecessary.
         if is_final and self.outcome == "finished" and counts.total.remaining:
             counts.is_exact = False
-        counts.total.tasks += self.earlier_finished
-        counts.total.finished += self.earlier_finished
+        counts.add_unnamed(self.earlier_finished)
         self.is_growing = self.counts is None or counts.total.tasks > self.counts.total.tasks
         self.counts, self.counted_at, self.has_final_counts = counts, time.monotonic(), is_final
 

@@ -116,8 +116,8 @@ class Monitor:
 
     def _fetch_counts(self, session: Session, tallied: list[LiveComputation], ended: set[LiveComputation]) -> None:
         for computation in tallied:
-            if tasks := computation.uncounted_tasks:
-                session.rpc_in_slot("tally_ancestors", computation=computation.number, tasks=tasks)
+            if numbers := [task.number for task in computation.uncounted_tasks]:
+                session.rpc_in_slot("tally_ancestors", computation=computation.number, tasks=numbers)
                 computation.uncounted_tasks = ()
         reports = session.rpc_in_slot("tallies", computations=[computation.number for computation in tallied])
         for computation, report in zip(tallied, reports, strict=True):

@@ -89,7 +89,8 @@ class Summary:
             costliest = [function for function in self.counts.by_cost()[:_FUNCTIONS_MAX] if function.seconds]
             times = [f"{_format_name(function.name)} {format_seconds(function.seconds)}" for function in costliest]
             if times:
-                parts.append(("" if self.counts.is_exact else "at least ") + ", ".join(times))
+                has_all_times = self.counts.is_exact and not self.counts.unnamed_tasks
+                parts.append(("" if has_all_times else "at least ") + ", ".join(times))
         return _SEPARATOR.join(parts)
 
     def _describe_tasks(self, counts: Counts) -> str:

@@ -89,7 +89,8 @@ def keep_arguments(arguments: Iterable[Any]) -> list[Any]:
         if isinstance(value, str):
             kept.append(value if len(value) <= _CHARACTERS_MAX else ...)
         else:
-            kept.append(value if type(value) in _SMALL_TYPES or _is_small(type(value)) else ...)
+            kind: type = type(value)
+            kept.append(value if kind in _SMALL_TYPES or _is_small(kind) else ...)
     return kept
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import traceback
 import types
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from typing import Any, Final, Protocol
 
 from starling._core.kept_calls import KeptCall
@@ -17,7 +17,7 @@ _STANDARD_LIBRARY: Final = os.path.dirname(os.__file__) + os.sep
 _PACKAGE_FOLDERS: Final = ("/site-packages/", "/dist-packages/")
 
 
-class Origins(Protocol):
+class Origins(Hashable, Protocol):
     """Knows the tasks of one graph."""
 
     def __call__(self, key: Any, code: types.CodeType | None, /) -> str | None:

@@ -88,6 +88,11 @@ def test_the_bar_of_a_loop_follows_its_output(kernel: Kernel, body: str) -> None
     assert (set(" ".join(printed).split()), last) == ({"got"}, "8 tasks")
 
 
+def test_a_loop_counts_the_futures_that_it_has_dropped(kernel: Kernel) -> None:
+    cell = kernel.run("for _ in as_completed([client.submit(measure, 0.5, pure=False) for _ in range(9)]): pass")
+    assert outputs(cell) == ["9 tasks"]
+
+
 def test_a_loop_that_is_left_leaves_no_bar(kernel: Kernel) -> None:
     cell = kernel.run("""
         pending = as_completed(client.map(measure, [3, 3], pure=False))
