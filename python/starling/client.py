@@ -27,7 +27,6 @@ from starling._client.methods.scatter import ScatterMethods
 from starling._client.methods.scatter import _take_handed as _take_handed
 from starling._client.methods.state import StateMethods
 from starling._client.methods.submit import _argument as _argument
-from starling._client.scheduler_proxy import SchedulerProxy
 from starling._client.user_code import CodeOptions
 from starling._clusters.deploy import connecting
 from starling._clusters.deploy.companion import Companion, startup_hooks
@@ -64,6 +63,7 @@ from starling.local_cluster import LocalCluster as LocalCluster
 from starling.query import Files, Frame, Query, Table
 
 if TYPE_CHECKING:
+    from starling._client.scheduler_proxy import SchedulerProxy
     from starling._clusters.takeover.connection import Takeover
 
 _SHUTDOWN_SECONDS: Final = 30.0
@@ -432,6 +432,8 @@ class Client(
     @assignable_property
     def scheduler(self) -> SchedulerProxy:
         """The scheduler's `address`, and its handlers: `client.sync(client.scheduler.identity)`."""
+        from starling._client.scheduler_proxy import SchedulerProxy
+
         return SchedulerProxy(self)
 
     @awaitable

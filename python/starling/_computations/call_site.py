@@ -40,16 +40,13 @@ def find_call_site() -> CallSite:
     frame: types.FrameType | None = sys._getframe(1)
     installed = None
     while frame is not None:
-        if not _is_library(frame.f_globals.get("__name__")):
+        module = frame.f_globals.get("__name__")
+        if type(module) is not str or module.partition(".")[0] not in _LIBRARIES:
             if not _is_installed(frame.f_code.co_filename):
                 return _site_of(frame)
             installed = installed or frame
         frame = frame.f_back
     return CallSite("<unknown>", 0, "", None) if installed is None else _site_of(installed)
-
-
-def _is_library(module: object) -> bool:
-    return type(module) is str and module.partition(".")[0] in _LIBRARIES
 
 
 @functools.lru_cache(_FILES_MAX)
