@@ -431,6 +431,10 @@ class Cluster(event_loop.LoopOwner):
         session = self._companion.session
         return [] if session.is_over else list(session.rpc("workers"))
 
+    def _recall_workers(self) -> list[dict[str, Any]] | None:
+        """Like :meth:`_joined`, but it does not depend on an answer. `None` if there has never been one."""
+        return scheduler_info.recall(self._companion.session).get("workers")
+
     @property
     def status(self) -> str:
         """`running` or `closed`."""
@@ -465,7 +469,7 @@ class Cluster(event_loop.LoopOwner):
     def __repr__(self) -> str:
         if self.status == "closed":
             return f"<{type(self).__name__}: closed>"
-        if (workers := scheduler_info.recall(self._companion.session).get("workers")) is None:
+        if (workers := self._recall_workers()) is None:
             return f"<{type(self).__name__}: {self.scheduler_address}>"
         threads = [worker["nthreads"] for worker in workers]
         return f"<{type(self).__name__}: {self.scheduler_address}, {len(threads)} workers, {sum(threads)} threads>"

@@ -6,6 +6,7 @@ Starling handles failures itself. So there, one counts only once the computation
 
 from __future__ import annotations
 
+import contextlib
 import sys
 import traceback
 import types
@@ -79,6 +80,26 @@ class _Latest(NamedTuple):
 _latest: _Latest | None = None
 _remembered: Final[deque[SeenFailure]] = deque(maxlen=_REMEMBERED_MAX)
 """For an exception that the program has got earlier, and raises now."""
+_input_holders: Final[weakref.WeakSet[Task]] = weakref.WeakSet()
+"""The tasks that have got `stored_inputs` since the last failure."""
+
+
+def keep_inputs(task: Task, stored_inputs: Sequence[Task]) -> None:
+    """Keeps them until the task has finished, or the program gets the failure of another."""
+    task.stored_inputs = stored_inputs
+    _input_holders.add(task)
+
+
+def _release_other_inputs(kept_inputs: Sequence[Task]) -> None:
+    spared = []
+    # Other threads may add and take tasks meanwhile.
+    with contextlib.suppress(KeyError):
+        while task := _input_holders.pop():
+            if kept_inputs and task.stored_inputs is kept_inputs:
+                spared.append(task)
+            else:
+                task.stored_inputs = ()
+    _input_holders.update(spared)
 
 
 def note(failure: SeenFailure) -> None:
@@ -90,6 +111,8 @@ def note(failure: SeenFailure) -> None:
     elif task_context.current_slot() is None:
         session = None if failure.session is None else failure.session()
         _latest = _Latest(failure, tuple(map(id, _raised_errors())), 0 if session is None else next(session._numbers))
+        if not isinstance(failure.target, str):
+            _release_other_inputs(failure.target.stored_inputs if isinstance(failure.target, FailedCall) else ())
         if failure.code is not None:
             _remembered.append(failure.without_inputs())
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
 from starling._code.sender import CodeSender
+from starling._core import seen_failures
 from starling._core.channel import Channel
 from starling._core.computation_context import with_computation
 from starling._core.deferral import Deferrals
@@ -100,8 +101,8 @@ class Session(Channel):
         task = self.new_task(key)
         if self.scopes.by_thread:
             self.scopes.own([task])
-        if inputs and is_listed:
-            task.stored_inputs = [each for each in inputs if isinstance(each, Task) and each.is_stored]
+        if inputs and is_listed and (stored := [each for each in inputs if type(each) is Task and each.is_stored]):
+            seen_failures.keep_inputs(task, stored)
         if inputs and self.code.has_holders:
             task.code = self.code.holder_among(inputs)
         self.keys.recent.append((task.number, key))

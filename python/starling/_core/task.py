@@ -166,7 +166,7 @@ class Task:
         self.is_stored = False
         """True for a value that the client has sent, and that the cluster cannot compute again."""
         self.stored_inputs: Sequence[Task] = ()
-        """Until it has finished: those inputs of its call that are such values, which `Client.debug` needs."""
+        """Those inputs of its call that are such values, for `Client.debug`. See `seen_failures.keep_inputs`."""
         self._session = session
         self.number = number
         """The number under which the cluster knows the task."""

@@ -141,6 +141,20 @@ def test_only_the_last_failure_keeps_its_inputs(client: Client) -> None:
         client.debug()
 
 
+def test_earlier_failed_futures_keep_no_inputs(client: Client) -> None:
+    scattered = client.scatter([np.ones(length) for length in (10, 20, 30)])
+    inputs = [weakref.ref(future._task) for future in scattered]
+    failed = []
+    while scattered:
+        failed.append(client.submit(parse, scattered.pop(0)))
+        failed[-1].exception()
+    failed[-1].exception()
+    gc.collect()
+    assert [reference() is not None for reference in inputs] == [False, False, True]
+    with pytest.raises(KeyError, match="30"):
+        client.debug()
+
+
 def test_a_large_argument_is_kept_for_the_last_failure(client: Client) -> None:
     with contextlib.suppress(KeyError):
         client.gather(client.map(parse, [np.ones(400_000)]))

@@ -435,6 +435,9 @@ class SpecCluster(Cluster):
     def _joined(self) -> list[dict[str, Any]]:
         return [] if self._connection is None else super()._joined()
 
+    def _recall_workers(self) -> list[dict[str, Any]] | None:
+        return [] if self._connection is None else super()._recall_workers()
+
     def _log(self, log: str) -> None:
         self._scaler.warnings.append(log)
         if not getattr(self, "quiet", False):
