@@ -25,6 +25,7 @@ from nodes import Nodes
 from waiting import until
 
 from starling import Client, Computation, Future, get_client, get_task_stream, wait
+from starling._computations.counts import _is_chore
 from starling._core import computation_context
 
 
@@ -172,6 +173,11 @@ def test_the_time_left_is_estimated_once_tasks_are_measured(client: Client) -> N
     assert computation.seconds_left >= (1000 - computation.finished_tasks) * 0.1 / 2.2
 
 
+def count_without_chores(records: list[dict[str, object]]) -> int:
+    """The key of an engine's task is its label and its id."""
+    return sum(not _is_chore(str(record["key"]).rpartition("-")[0]) for record in records)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("native", ["off", pytest.param("on", marks=pytest.mark.full_program)])
 @pytest.mark.parametrize("kind", ["compute", "persist"])
@@ -184,7 +190,7 @@ def test_the_stages_of_a_frame_are_one_computation(client: Client, start: int, n
         wait(getattr(joined, kind)())
     (computation,) = since(client, start)
     assert (computation.kind, computation.outcome) == (kind, "finished")
-    assert computation.tasks == computation.finished_tasks == len(stream.data)
+    assert computation.tasks == computation.finished_tasks == count_without_chores(stream.data)
 
 
 @pytest.mark.slow
@@ -197,7 +203,7 @@ def test_the_tasks_of_a_query_are_counted(client: Client, start: int, statement:
         client.sql(text, t=frame.map_partitions(nap, meta=frame)).to_pandas()
     (computation,) = since(client, start)
     assert (computation.kind, computation.outcome) == ("sql", "finished")
-    assert computation.tasks == computation.finished_tasks == len(stream.data) > 2
+    assert computation.tasks == computation.finished_tasks == count_without_chores(stream.data) > 2
     assert not any("FROM" in name for name in tasks_by_function(computation))
 
 

@@ -89,7 +89,8 @@ def fail_with_body(seed: int, nbytes: int = 128 * 1024) -> None:
 
 
 def has_whole_body(error: Any, seed: int) -> bool:
-    return error.body == random.Random(seed).randbytes(128 * 1024) and not hasattr(error, "__notes__")
+    explanations = [note for note in getattr(error, "__notes__", ()) if not note.startswith("Raised ")]
+    return error.body == random.Random(seed).randbytes(128 * 1024) and not explanations
 
 
 def test_a_large_error_arrives_whole_for_a_task_and_its_dependents(client: Client) -> None:

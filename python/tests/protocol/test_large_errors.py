@@ -59,7 +59,7 @@ def test_only_the_errors_that_a_client_keeps_outlive_a_worker(nodes: Nodes, monk
         assert has_whole_body(kept.exception(), 1)
         error = further.exception()
         assert (type(error), str(error)) == (OSError, "not found")
-        assert "its worker has left" in error.__notes__[-1]
+        assert "its worker has left" in " ".join(error.__notes__)
 
 
 def test_a_worker_that_cannot_write_sends_the_cut_error(tmp_path: Path) -> None:
