@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import enum
 import functools
-import html
 import importlib
 import inspect
 import logging
@@ -221,6 +220,8 @@ class Log(str):
     __slots__ = ()
 
     def _repr_html_(self) -> str:
+        import html
+
         return f"<pre>{html.escape(self)}</pre>"
 
 
@@ -228,6 +229,8 @@ class Logs(dict[str, str]):
     """Logs by name, which a notebook shows as folded sections."""
 
     def _repr_html_(self) -> str:
+        import html
+
         return "".join(
             f"<details><summary>{html.escape(str(name))}</summary>{Log(log)._repr_html_()}</details>"
             for name, log in self.items()
