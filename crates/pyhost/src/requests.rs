@@ -59,6 +59,8 @@ pub(crate) enum Request {
     FinishingCalls { job: JobId },
     /// Asks for the versions of the interpreter's packages. The value is their JSON object. Since protocol 15.
     Packages,
+    /// Asks for the start-up times of the job's latest tasks. The value is their JSON list. Since protocol 15.
+    StartUpTimes { job: JobId },
 }
 
 impl Request {
@@ -127,6 +129,10 @@ fn execute(node: &CurrentNode, request: Request) -> Result<Answer, HostError> {
         Request::Packages => {
             let versions = serde_json::json!(crate::packages::of_interpreter(&host?.interpreter)?).to_string();
             return Ok(Answer::Returned { value: PyValue::of(versions.into()), is_dropped: false });
+        }
+        Request::StartUpTimes { job } => {
+            let times = serde_json::json!(worker.start_up.of_job(job)).to_string();
+            return Ok(Answer::Returned { value: PyValue::of(times.into()), is_dropped: false });
         }
         Request::RetireProcesses => host?.retire_all(&worker),
         Request::PluginsChanged => worker.plugins.invalidate(),
