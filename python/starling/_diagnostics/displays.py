@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import html
 from collections.abc import Mapping
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -79,8 +80,5 @@ def _row(tag: str, *cells: object) -> str:
 
 
 def _element(tag: str, text: object, **attributes: str) -> str:
-    # Most programs show nothing, and its tables take time to load.
-    import html
-
     written = "".join(f' {name}="{html.escape(value)}"' for name, value in attributes.items())
     return f"<{tag}{written}>{html.escape(str(text))}</{tag}>"

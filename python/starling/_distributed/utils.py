@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import enum
 import functools
+import html
 import importlib
 import inspect
 import logging
@@ -220,8 +221,6 @@ class Log(str):
     __slots__ = ()
 
     def _repr_html_(self) -> str:
-        import html
-
         return f"<pre>{html.escape(self)}</pre>"
 
 
@@ -229,8 +228,6 @@ class Logs(dict[str, str]):
     """Logs by name, which a notebook shows as folded sections."""
 
     def _repr_html_(self) -> str:
-        import html
-
         return "".join(
             f"<details><summary>{html.escape(str(name))}</summary>{Log(log)._repr_html_()}</details>"
             for name, log in self.items()

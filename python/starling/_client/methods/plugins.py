@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, cast
 
 from starling import errors
-from starling._client import everywhere, scheduler_process
+from starling._client import everywhere
 from starling._core import plain_results
 from starling._core.client_base import ClientBase
 from starling._core.event_loop import awaitable
@@ -198,6 +198,8 @@ class PluginMethods(ClientBase):
         >>> client.submit(tax, 50).result()
         10.0
         """
+        from starling._client import scheduler_process
+
         is_folder = os.path.isdir(os.path.expanduser(filename))
         upload = UploadDirectory(filename, skip_words=[".git"]) if is_folder else UploadFile(filename)
         upload.load = load

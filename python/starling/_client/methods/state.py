@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, cast
 
 from starling import scheduler_plugin
-from starling._client import named_actors, scheduler_process
+from starling._client import named_actors
 from starling._core.client_base import ClientBase
 from starling._core.event_loop import awaitable
 from starling._core.task_options import _options
@@ -121,6 +121,8 @@ class StateMethods(ClientBase):
         >>> client.run_on_scheduler(lambda dask_scheduler: len(dask_scheduler.workers))
         2
         """
+        from starling._client import scheduler_process
+
         return scheduler_process.run(cast("Client", self), function, args, kwargs, wait)
 
     @awaitable
@@ -142,6 +144,8 @@ class StateMethods(ClientBase):
         >>> client.run_on_scheduler(lambda dask_scheduler: "empty" in dask_scheduler.plugins)
         True
         """
+        from starling._client import scheduler_process
+
         if unused := sorted(scheduler_plugin.hooks_of(plugin).intersection(scheduler_plugin.NEVER_CALLED)):
             advice = "plugins observe only workers, task completions and events"
             warnings.warn(f"{type(plugin).__name__}: {', '.join(unused)} will not be called: {advice}", stacklevel=3)
@@ -163,6 +167,8 @@ class StateMethods(ClientBase):
         >>> client.register_scheduler_plugin(SchedulerPlugin(), name="empty")
         >>> client.unregister_scheduler_plugin("empty")
         """
+        from starling._client import scheduler_process
+
         scheduler_process.ensure(cast("Client", self))._unregister(name)._confirm()
 
 
