@@ -29,9 +29,8 @@ from starling._core.addresses import ip_to_listen_on
 from starling._core.durations import deadline, seconds
 from starling._core.event_loop import awaitable
 from starling._core.sizes import parse_bytes as parse_bytes
-from starling._diagnostics import dashboard, displays, scheduler_info, stalls
+from starling._diagnostics import dashboard, displays, node_logs, scheduler_info, stalls
 from starling._distributed.refused import no_attribute
-from starling._distributed.utils import Log, Logs
 from starling._settings import config, nodes
 
 if TYPE_CHECKING:
@@ -419,7 +418,7 @@ class Cluster(event_loop.LoopOwner):
         >>> list(cluster.get_logs(workers=False))
         ['Cluster', 'Scheduler']
         """
-        from starling._diagnostics import node_logs
+        from starling._distributed.utils import Log, Logs
 
         session = self._companion.session
         logs = {"Scheduler": node_logs.of_scheduler(session)} if scheduler else {}

@@ -14,7 +14,7 @@ from starling._client.methods.plugins import PluginMethods
 from starling._core import event_loop
 from starling._core.durations import seconds
 from starling._core.event_loop import awaitable
-from starling._diagnostics import events
+from starling._diagnostics import events, node_logs
 from starling._diagnostics.task_stream import TaskStreamReader, refuse_plot
 from starling._protocol import event_format
 
@@ -174,8 +174,6 @@ class LogMethods(PluginMethods):
         >>> client.get_worker_logs(n=10)
         {'tcp://...': (...), 'tcp://...': (...)}
         """
-        from starling._diagnostics import node_logs
-
         if nanny:
             warnings.warn("workers have no nannies: these are the logs of the workers", stacklevel=3)
         return node_logs.of_workers(self._session, workers, n)
@@ -193,8 +191,6 @@ class LogMethods(PluginMethods):
         --------
         >>> errors = [text for level, text in client.get_scheduler_logs(n=10) if level == "ERROR"]
         """
-        from starling._diagnostics import node_logs
-
         return node_logs.of_scheduler(self._session, n)
 
     @awaitable
