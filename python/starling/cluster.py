@@ -31,7 +31,6 @@ from starling._core.event_loop import awaitable
 from starling._core.sizes import parse_bytes as parse_bytes
 from starling._diagnostics import dashboard, displays, node_logs, scheduler_info, stalls
 from starling._distributed.refused import no_attribute
-from starling._distributed.utils import Log, Logs
 from starling._settings import config, nodes
 
 if TYPE_CHECKING:
@@ -419,6 +418,8 @@ class Cluster(event_loop.LoopOwner):
         >>> list(cluster.get_logs(workers=False))
         ['Cluster', 'Scheduler']
         """
+        from starling._distributed.utils import Log, Logs
+
         session = self._companion.session
         logs = {"Scheduler": node_logs.of_scheduler(session)} if scheduler else {}
         if workers:
