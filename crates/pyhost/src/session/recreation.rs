@@ -137,6 +137,8 @@ impl Session {
         let task = match self.future(task) {
             Ok(future) => match future.wait().await {
                 Err(ClientError::Failed(failure)) if of_cause => failure.task,
+                // The task has been retried since its failure.
+                _ if of_cause => self.calls.lock().cause_of(task).unwrap_or(future.task()),
                 _ => future.task(),
             },
             Err(_) if of_cause => self.calls.lock().cause_of(task).ok_or(NOT_AVAILABLE)?,
