@@ -36,7 +36,7 @@ PYTHON_INPUTS = (
 )
 PAGES_OF_FOLDER = {"package": ("docs/api/*.md", "docs/getting-started-python.md")}
 """The pages that the tests of a folder read."""
-SHARDS_OF_FOLDER = {"clusters": 2, "frames": 3, "resume": 2, "shuffle": 2, "sql": 2}
+SHARDS_OF_FOLDER = {"clusters": 3, "frames": 3, "resume": 2, "shuffle": 2, "sql": 2}
 """A large folder is divided, so that each unit fits between the gate and the earliest deadline."""
 LEAVING_TESTS = "tests/clusters/test_leaving.py"
 """These wait nearly all the time, so they run beside others."""

@@ -1,6 +1,6 @@
 """Runs Dask's own tests on a two-slot cluster: `pytest -p dask_plugin --pyargs dask.bag`.
 
-Those tests select Dask's schedulers by name, so each name is redirected to the client. `CONTRIBUTING.md` has the
+Those tests select Dask's schedulers by name, so each name is redirected to the client. `docs/internals/test-suites.md` has the
 command.
 """
 

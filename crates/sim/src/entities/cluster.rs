@@ -137,7 +137,7 @@ impl EntityCluster {
         let (process, connections) = (Process::start(), self.connections.clone());
         let environment =
             SimEnvironment { node: node.id, process: Arc::clone(&process), connections, skew_ms: node.skew_ms };
-        let mut config = ServiceConfig {
+        let config = ServiceConfig {
             quorum: quorum.clone(),
             is_fencing: self.is_fencing,
             ..ServiceConfig::new(program(node.is_upgraded))
