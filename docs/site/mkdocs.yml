@@ -132,8 +132,14 @@ nav:
       - api/errors.md
   - Development:
       - contributing.md
+      - internals/builds.md
+      - internals/tests.md
+      - internals/test-suites.md
+      - internals/ci.md
+      - internals/releasing.md
       - benchmarks.md
       - internals/architecture.md
+      - internals/protocols.md
       - internals/recovery.md
       - internals/mesh.md
       - internals/exchange.md
