@@ -98,10 +98,10 @@ def _sample_until_idle() -> None:
             samples += 1
             if functions_by_thread:
                 busy_at = time.monotonic()
+            if functions_by_thread and setting_without_import("distributed.worker.profile.enabled") is not False:
                 with sampling_lock:
                     importing = _time_imports(importing, ticks)
-                    if setting_without_import("distributed.worker.profile.enabled") is not False:
-                        _record(ticks)
+                    _record(ticks)
             else:
                 importing = {}
     finally:

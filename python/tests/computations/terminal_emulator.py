@@ -19,17 +19,23 @@ _HISTORY_ROWS = 10_000
 
 
 class Emulator:
-    def __init__(self, columns: int) -> None:
+    def __init__(self, columns: int, controller: int, answers: bool) -> None:
+        self._controller = controller
         self.text = ""
         """All that it has received."""
         self.screen = pyte.HistoryScreen(columns, ROWS, history=_HISTORY_ROWS)
+        if answers:
+            self.screen.write_process_input = self.type
         self._stream = pyte.Stream(self.screen)
         self._lock = threading.Lock()
 
-    def read(self, descriptor: int) -> None:
+    def type(self, text: str) -> None:
+        os.write(self._controller, text.encode())
+
+    def read(self) -> None:
         # Linux reports the end as an error.
         with contextlib.suppress(OSError):
-            while data := os.read(descriptor, 65536):
+            while data := os.read(self._controller, 65536):
                 with self._lock:
                     self._stream.feed(data.decode(errors="replace"))
                     self.text += data.decode(errors="replace")
@@ -49,13 +55,15 @@ class Emulator:
 
 
 @contextlib.contextmanager
-def emulated_terminal(columns: int = 100, tells_size: bool = True) -> Iterator[tuple[Emulator, int]]:
+def emulated_terminal(
+    columns: int = 100, tells_size: bool = True, answers: bool = True
+) -> Iterator[tuple[Emulator, int]]:
     """Yields the emulator and the terminal's descriptor. At the end, it waits until all have closed their copies."""
     controller, device = pty.openpty()
     if tells_size:
         fcntl.ioctl(device, termios.TIOCSWINSZ, struct.pack("4H", ROWS, columns, 0, 0))
-    emulator = Emulator(columns)
-    reader = threading.Thread(target=emulator.read, args=(controller,))
+    emulator = Emulator(columns, controller, answers)
+    reader = threading.Thread(target=emulator.read)
     reader.start()
     try:
         yield emulator, device

@@ -66,10 +66,10 @@ def test_an_unfinished_line_and_the_prints_of_a_task_stay_whole(tmp_path: Path) 
         until(lambda: has_bar(screen))
         assert screen.lines[-2] == "year 1999 ..."
         (tmp_path / "gate").touch()
-    *lines, first_summary, second_summary, last = screen.lines
+    *lines, summary, last = screen.lines
     printed = [f"task {number}" for number in range(3 * ROWS)]
     assert lines == [*map(str, range(2 * ROWS)), f"year 1999 ... {printed[0]}", *printed[1:]]
-    assert (first_summary[:7], second_summary[:7], last) == ("Done in", "Done in", "year 2000 ... ok")
+    assert (summary[:7], last) == ("Done in", "year 2000 ... ok")
     assert screen.screen.margins is None
 
 
@@ -87,14 +87,13 @@ def test_the_bar_stays_away_from_tqdm(tmp_path: Path) -> None:
 
 def test_a_terminal_of_unknown_size_gets_only_the_last_line(tmp_path: Path) -> None:
     body = """
-        print("year 1999 ... ", end="", flush=True)
         client.gather(client.map(time.sleep, [2.7]))
         print("ok")
     """
     with running(body, tmp_path, tells_size=False) as (screen, _):
         pass
     summary, line = screen.lines
-    assert (summary[:7], line, screen.frames) == ("Done in", "year 1999 ... ok", [])
+    assert (summary[:7], line, screen.frames) == ("Done in", "ok", [])
 
 
 def test_a_suspended_or_killed_program_gives_the_last_row_back(tmp_path: Path) -> None:

@@ -133,3 +133,15 @@ def test_the_sampler_follows_its_setting_without_importing_dask(is_enabled: bool
 
     with dask.config.set({"distributed.worker.profile.enabled": is_enabled}), Client(n_workers=1) as client:
         assert client.submit(pause).result() == (False, is_enabled)
+
+
+def test_a_disabled_sampler_reads_no_frames() -> None:
+    def count_reads() -> int:
+        stack_history, reads = sys.modules["starling._worker.stack_history"], []
+        current_frames = stack_history.current_frames
+        stack_history.current_frames = lambda: reads.append(1) or current_frames()
+        time.sleep(0.3)
+        return len(reads)
+
+    with dask.config.set({"distributed.worker.profile.enabled": False}), Client(n_workers=1) as client:
+        assert client.submit(count_reads).result() == 0

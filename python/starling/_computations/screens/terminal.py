@@ -3,6 +3,9 @@
 Tasks and subprocesses write to the terminal at any time, unseen by this process. So the bar takes the last row, and
 limits scrolling to the rows above it. Its last lines are inserted above the cursor's line. Each sequence is one write,
 and leaves the cursor where the program expects it.
+
+Two places of the cursor are not safe, so the terminal is asked first. In the last column, any movement cancels the wrap
+that is due, and the next character overwrites the last. Within a line, the row may be the continuation of another.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ import textwrap
 import unicodedata
 from typing import Final, TextIO
 
+from starling._computations.screens.cursor import find_column
 from starling._computations.screens.formats import plain_bar, plain_lines
 from starling._computations.screens.other_bars import open_tqdm_bars
 from starling._computations.text import Progress, Summary
@@ -52,11 +56,15 @@ class Terminal:
         """Set while the bar has its row."""
         self._size: os.terminal_size | None = None
         """As of the last drawing."""
+        self._stays_away = False
 
     def draw(self, progress: Progress) -> None:
         size = self._measure()
-        if size is None or size.lines < _ROWS_MIN or not self._is_free():
+        if self._stays_away or size is None or size.lines < _ROWS_MIN or not self._is_free():
             return self.release()
+        if self._guard is None and (find_column(self._stream) or size.columns) >= size.columns:
+            self._stays_away = True
+            return None
         # After a change of the size, the bar may be in any row below the cursor.
         start = _ERASE_BELOW if self._guard is not None and size != self._size else _MAKE_ROOM
         if not self._start_guard():
@@ -78,12 +86,13 @@ class Terminal:
 
     def finish(self, summary: Summary | None, advice: str | None) -> None:
         self.release()
-        if not self._is_free():
+        lines = plain_lines(summary, advice)
+        if not lines or not self._is_free() or find_column(self._stream) != 1:
             return
         size = self._measure()
         columns = (_DEFAULT_COLUMNS if size is None else size.columns) - 1
         text = ""
-        for line in plain_lines(summary, advice):
+        for line in lines:
             for row in textwrap.wrap(line, max(columns, 1)):
                 inserted = f"{_INSERT_ROW}{_PLAIN_COLORS}\r{_cut(row, columns)}\n"
                 text += f"{_MAKE_ROOM}{_SAVE_CURSOR}{inserted}{_RESTORE_CURSOR}{_DOWN}"
