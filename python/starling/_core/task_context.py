@@ -22,8 +22,6 @@ TOOLS_VARIABLE: Final = "STARLING_TOOLS"
 """Set for the workers of a local cluster whose program runs under coverage.py or debugpy. See `_tools`."""
 after_each_task: Final[list[Callable[[], None]]] = []
 """What such a tool needs to have called."""
-is_debugged = False
-"""True in a worker process to which a debugger is attached."""
 functions_by_thread: Final[dict[int, Callable[..., Any]]] = {}
 """The function of each running task."""
 client_threads: Final[set[int]] = set()

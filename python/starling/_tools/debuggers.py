@@ -8,7 +8,6 @@ import sys
 import threading
 from typing import Any, Final, NamedTuple
 
-from starling._core import task_context
 from starling._tools.imports import import_from
 
 ADVICE: Final = (
@@ -74,4 +73,3 @@ def connect(adapter: Adapter) -> None:
         timeout.cancel()
     if not debugpy.is_client_connected():
         raise TimeoutError(f"the editor has not answered in {_ATTACH_SECONDS:.0f} s")
-    task_context.is_debugged = True

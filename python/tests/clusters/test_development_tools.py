@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
+import socket
 import subprocess
 import sys
 import textwrap
@@ -12,7 +14,7 @@ import time
 from pathlib import Path
 
 import pytest
-from debug_editor import debugging
+from debug_editor import DebuggedProcess, Editor, debugging
 from nodes import TESTS
 from user_program import write_files
 from waiting import TIMEOUT_SECONDS, until
@@ -99,6 +101,52 @@ def test_cancel_restart_and_close_end_a_task_at_a_breakpoint(tmp_path: Path) -> 
             editor.next_stop()
             (tmp_path / f"stopped-{number}").touch()
         editor.wait_for_success()
+
+
+LISTENING_PROGRAM = """
+import debugpy, time
+from starling import Client, TaskTimeout
+from starling._worker.stalled_requests import hedging
+
+def wait_for_detachment():
+    print("may hedge:", hedging._may_copy(None), flush=True)
+    while watch()._is_debugged:
+        time.sleep(0.02)
+    print("may hedge:", hedging._may_copy(None), flush=True)
+
+def watch():
+    from starling import get_client
+    return get_client()._session.program_watch
+
+def hang(_):
+    while True:
+        time.sleep(0.02)
+
+print(debugpy.listen(("127.0.0.1", 0))[1], flush=True)
+debugpy.wait_for_client()
+with Client(n_workers=1, threads_per_worker=1, dashboard_address=None, processes=False) as client:
+    hanging = client.submit(hang, client.submit(wait_for_detachment), task_timeout=0.2)
+    print("submitted", flush=True)
+    assert isinstance(hanging.exception(), TaskTimeout)
+"""
+
+
+def test_time_limits_and_hedging_return_when_the_debugger_detaches_during_a_wait(tmp_path: Path) -> None:
+    program, output = tmp_path / "job.py", tmp_path / "output"
+    program.write_text(LISTENING_PROGRAM)
+    environment = {**os.environ, "PYTHONPATH": str(TESTS.parent)}
+    with output.open("w") as file, subprocess.Popen([sys.executable, program], stdout=file, env=environment) as process:
+        try:
+            until(lambda: "\n" in output.read_text())
+            with socket.create_connection(("127.0.0.1", int(output.read_text()))) as connection:
+                streams = connection.makefile("rb"), connection.makefile("wb")
+                session = DebuggedProcess(Editor(program, 1), *streams, "attach", {"justMyCode": True})
+            until(lambda: "submitted" in output.read_text() and "may hedge" in output.read_text())
+            session.send("disconnect")
+            assert process.wait(TIMEOUT_SECONDS) == 0
+        finally:
+            process.kill()
+    assert re.findall("True|False", output.read_text()) == ["False", "True"]
 
 
 def test_a_debugger_that_cannot_follow_gets_one_warning_and_sees_the_client(tmp_path: Path) -> None:

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import contextvars
 import os
 import sys
+import threading
+import time
 import warnings
 import weakref
 from typing import Final
@@ -18,6 +21,7 @@ from starling._protocol import call_format
 
 _ANSWER_SECONDS: Final = 30.0
 """A worker may have to start a process to tell its folder."""
+_DEBUGGER_POLL_SECONDS: Final = 0.5
 
 
 class ProgramWatch:
@@ -32,6 +36,7 @@ class ProgramWatch:
         self._workers_folder = self._first_folder
         self._is_debugged = False
         self._has_warned_of_debugger = False
+        self._debugger_poll: threading.Thread | None = None
 
     def check(self) -> None:
         if self._first_folder is not None:
@@ -85,9 +90,23 @@ class ProgramWatch:
             with contextlib.suppress(errors.StarlingError):
                 self._session.rpc_in_slot("set_debugger", is_attached=is_attached)
             self._is_debugged = is_attached
+            self._start_debugger_poll()
         elif not (sees_tasks or self._has_warned_of_debugger) and (is_attached or debuggers.has_pdb_breakpoints()):
             self._has_warned_of_debugger = True
             _warn(f"this debugger cannot follow tasks into their processes, so {debuggers.ADVICE}")
+
+    def _start_debugger_poll(self) -> None:
+        """The debugger may detach, or come back, while the program only waits."""
+        if self._debugger_poll is None:
+            self._debugger_poll = threading.Thread(target=self._poll_debugger, name="starling-debugger", daemon=True)
+            contextvars.Context().run(self._debugger_poll.start)
+
+    def _poll_debugger(self) -> None:
+        # The session may have been collected.
+        with contextlib.suppress(ReferenceError):
+            while not self._session.is_over:
+                self.check_debugger()
+                time.sleep(_DEBUGGER_POLL_SECONDS)
 
 
 def _current_folder() -> str | None:

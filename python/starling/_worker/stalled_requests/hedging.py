@@ -12,13 +12,13 @@ import contextvars
 import functools
 import logging
 import os
+import sys
 import time
 from collections import deque
 from collections.abc import Callable, Coroutine, Hashable
 from typing import Any, Final, TypeVar
 
 from starling import _os
-from starling._core import task_context
 from starling._dask_compat.sources import Repeat, repeat_for
 from starling._worker.store_waits import limits, requests
 
@@ -142,10 +142,18 @@ def _has_data(task: asyncio.Task[Any]) -> bool:
 
 def _may_copy(source: object) -> bool:
     # A stop at a breakpoint looks like a stall.
-    if task_context.is_debugged:
+    if _is_debugged():
         return False
     is_allowed = limits.tasks_allow_copies() and limits.allows_repeats(source)
     return is_allowed and _has_room(source) and requests.allows_copy(len(_originals) + len(_copies))
+
+
+def _is_debugged() -> bool:
+    if "_pydevd_bundle" not in sys.modules:
+        return False
+    from starling._tools import debuggers
+
+    return debuggers.is_attached()
 
 
 def _has_room(source: object) -> bool:
