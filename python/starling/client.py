@@ -32,7 +32,7 @@ from starling._clusters.deploy import connecting
 from starling._clusters.deploy.companion import Companion, startup_hooks
 from starling._clusters.takeover.target import Target
 from starling._computations.entry_points import publish_last
-from starling._core import addresses, event_loop, open_clients, task_context, thread_context
+from starling._core import addresses, event_loop, open_clients, seen_failures, task_context, thread_context
 from starling._core.assignable import assignable_property
 from starling._core.durations import seconds
 from starling._core.event_loop import awaitable
@@ -418,7 +418,7 @@ class Client(
         --------
         >>> future = client.submit(abs, -1)
         >>> client.restart()
-        <Client: tcp://127.0.0.1:..., workers=2, threads=2, memory=...>
+        <Client: ...>
         >>> future.status
         'cancelled'
         """
@@ -463,6 +463,8 @@ class Client(
                 teardown()
         finally:
             open_clients.remove(self)
+            if not open_clients.has_others(self):
+                seen_failures.forget(self._session)
             self._subscriptions.close()
             try:
                 if self._owned is None:

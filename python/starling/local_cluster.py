@@ -104,8 +104,8 @@ class LocalCluster(Cluster):
     Examples
     --------
     >>> cluster = LocalCluster(n_workers=2, threads_per_worker=1, memory_limit="2 GB")
-    >>> cluster
-    <LocalCluster: tcp://127.0.0.1:..., 2 workers, 2 threads>
+    >>> [worker["nthreads"] for worker in cluster.scheduler_info["workers"].values()]
+    [1, 1]
     >>> cluster.close()
     """
 

@@ -26,15 +26,20 @@ _NAME_IT: Final = (
 def debug_last_failure(client: Client, force: bool) -> Any:
     """Takes the failure that the program has got last, and never an earlier one."""
     session, last = client._session, seen_failures.find_latest()
+    if session.is_over:
+        raise ValueError("the client was closed or has lost its cluster: repeat the computation with a new Client")
     if last is None or not session.failures:
         raise ValueError(f"no task has failed with an error that this program has got from this client: {_NAME_IT}")
     if isinstance(last.target, str):
         raise ValueError(f"the last error cannot be debugged, since {last.target}: {_NAME_IT}")
     if last.session is None or last.session() is not session:
         raise ValueError("the last error is that of another client: call debug() of that one, or pass a future")
-    if isinstance(last.target, FailedCall):
-        return debug_call(session, last.target, force)
-    return _debug_graph(client, last.target, force)
+    if not isinstance(last.target, FailedCall):
+        return _debug_graph(client, last.target, force)
+    # A retry also resets dependents. The task may then lead to its own function, and not to that of the failed input.
+    if not last.target.is_own and (last.arrival or 0) < session.last_retry:
+        raise ValueError(f"the last error cannot be debugged, since tasks were retried after it: {_NAME_IT}")
+    return debug_call(session, last.target, force)
 
 
 def debug_call(session: Session, failed: FailedCall, force: bool) -> Any:

@@ -16,9 +16,10 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from starling._core.kept_calls import Callee, KeptCall
+from starling._core.origin_notes import OriginNote
 from starling._protocol import exception_pickles
 from starling._protocol.event_format import shorten
-from starling._protocol.urls import without_credentials
+from starling._protocol.urls import public_part_of_url
 
 if TYPE_CHECKING:
     from starling._core.task import Task
@@ -34,8 +35,10 @@ _WORD_START: Final = re.compile(r"(?<=[a-z])(?=[A-Z])")
 _PATH_NAME: Final = re.compile(r"(path|file|filename|fname|dir|directory|folder)s?$")
 _DATE: Final = re.compile(r"\d{4}-[01]\d(-[0-3]\d([T ]\d\d:\d\d(:\d\d(\.\d+)?)?(Z|[+-]\d\d:?\d\d)?)?)?")
 _URL: Final = re.compile(r"[A-Za-z][\w+.:-]*://\S+")
-_URL_OPTIONS: Final = re.compile(r"[#;].*")
-_CREDENTIALS: Final = re.compile(r":.*@")
+_URL_DELIMITERS: Final = "?#;"
+_QUERY_OF_PATH: Final = re.compile(r"\?.*=.*", re.DOTALL)
+"""Without a `=`, a `?` is a wildcard."""
+_CREDENTIALS: Final = re.compile(r":.*@", re.DOTALL)
 _PATH_START: Final = re.compile(r"(\.{0,2}|~)/")
 _PLAIN_PATH: Final = re.compile(r"([\w.*-]+(=[\w.-]+)?/)*[\w.*-]*")
 _BASE64: Final = re.compile(r"(?=.*[a-z])(?=.*[A-Z])(?=.*\d)[A-Za-z\d+/=]{16,}")
@@ -67,18 +70,20 @@ def find_call(task: Task, key: Any) -> KeptCall | None:
     return dict(task._session.recent_calls.copy()).get(key)
 
 
-def add_note(error: BaseException, call: KeptCall) -> None:
-    """Adds none if no argument may be named."""
+def add_note(error: BaseException, call: KeptCall, worker: str = "") -> None:
+    """Adds none if no argument may be named. It names the worker unless the note on the origin does."""
     callee, positional = call
     named = [(name, _describe(name, value)) for name, value in zip(_names_of(callee), positional, strict=False)]
     named += [(name, _describe(name, value)) for name, value in callee.keywords.items()]
     if all(text is None for _, text in named):
         return
     parts = [_OMITTED if text is None else f"{name}={text}" if name.isidentifier() else text for name, text in named]
-    note = CallNote(f"Raised by the call {callee.name}({', '.join(_merge_omitted(parts))})")
+    note = f"Raised by the call {callee.name}({', '.join(_merge_omitted(parts))})"
     others = [other for other in exception_pickles.notes_of(error) if not isinstance(other, CallNote)]
+    if worker and not any(isinstance(other, OriginNote) for other in others):
+        note += f", on the worker {worker}"
     # The class may be frozen.
-    object.__setattr__(error, "__notes__", [*others, note])
+    object.__setattr__(error, "__notes__", [*others, CallNote(note)])
 
 
 def _merge_omitted(parts: list[str]) -> list[str]:
@@ -112,7 +117,7 @@ def _describe(parameter: str, value: object) -> str | None:
         return None
     if isinstance(value, os.PathLike):
         # A path has lost one slash of a URL, by which its credentials would be found.
-        text = None if _CREDENTIALS.search(str(value)) else without_credentials(str(value))
+        text = None if _CREDENTIALS.search(str(value)) else _without_query(str(value))
     elif isinstance(value, str):
         text = _public_part(str(value), is_named_path=bool(_PATH_NAME.search(parameter)))
     else:
@@ -125,11 +130,16 @@ def _describe(parameter: str, value: object) -> str | None:
 
 def _public_part(text: str, is_named_path: bool) -> str | None:
     if _URL.fullmatch(text):
-        url = without_credentials(text)
-        return None if "@" in url else _URL_OPTIONS.sub("", url)
+        url = public_part_of_url(text, _URL_DELIMITERS)
+        return None if "@" in url else url
     if _DATE.fullmatch(text):
         return text
-    return without_credentials(text) if _is_path(text, is_named_path) else None
+    return _without_query(text) if _is_path(text, is_named_path) else None
+
+
+def _without_query(path: str) -> str:
+    """A path may have been a URL, or be that of a request."""
+    return public_part_of_url(path, _URL_DELIMITERS) if ":/" in path else _QUERY_OF_PATH.sub("", path)
 
 
 def _is_path(text: str, is_named_path: bool) -> bool:

@@ -56,7 +56,7 @@ class RpcRequest:
         session.check()
         with session._lock:
             if session._close_reason is not None:
-                raise session._close_reason.exception()
+                raise session._close_reason.exception(is_seen=False)
             session._pending_requests[self._number] = self
             body = json.dumps({"ask": self._name, **self._details}).encode()
             session._connection.put(wire.ASK, self._number, body)
@@ -73,7 +73,8 @@ class RpcRequest:
     def result(self) -> Any:
         """Returns the response, which must have arrived, or raises its error."""
         if self._failure is not None:
-            raise self._failure.exception()
+            # A closed client's own threads get this error too, which must not hide another client's failure.
+            raise self._failure.exception(is_seen=False)
         result = json.loads(self._body or b"{}")
         if "error" in result:
             raise errors.StarlingError(result["error"])

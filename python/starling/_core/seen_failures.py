@@ -7,6 +7,7 @@ Starling handles failures itself. So there, one counts only once the computation
 from __future__ import annotations
 
 import contextlib
+import itertools
 import sys
 import traceback
 import types
@@ -27,7 +28,12 @@ _REMEMBERED_MAX: Final = 1000
 INTERRUPTED: Final = "it was an interrupt, and no task's failure"
 TIMED_OUT: Final = "it was the timeout of a wait, and no task's failure"
 NOT_OF_FUNCTION: Final = "it was not raised by the function of a Python task"
+CLOSED: Final = "its client was closed"
 _REPLACED: Final = "a later failure has taken its place, so repeat the computation"
+_FORGOTTEN: Final = "the client does not know which task has raised it"
+
+clock: Final = itertools.count(1)
+"""Orders the arrivals of failures, other errors, and retries, for all clients of this process."""
 
 
 class FailedCall(NamedTuple):
@@ -36,6 +42,8 @@ class FailedCall(NamedTuple):
     number: int
     key: Any
     """That of the task or step that has failed first, if it is known, and otherwise its own."""
+    is_own: bool
+    """True if the task is known to have failed itself, and not by an input."""
     has_killed_process: bool
     stored_inputs: Sequence[Task]
     may_write: bool
@@ -46,14 +54,17 @@ class FailedCall(NamedTuple):
         assert task.failure is not None
         computation = computation_context.computation.get()
         may_write = computation is not None and task.serial > computation.number and task._session.writes.has_any
-        key = task.failure.cause_key or task.key
-        return cls(task.number, key, task.failure.has_killed_process, task.stored_inputs, may_write)
+        cause_key = task.failure.cause_key
+        key, is_own = cause_key or task.key, cause_key == task.key
+        return cls(task.number, key, is_own, task.failure.has_killed_process, task.stored_inputs, may_write)
 
 
 class SeenFailure(NamedTuple):
     target: FailedCall | FailedGraph | str
     """A string says why it cannot be debugged."""
     session: weakref.ref[Session] | None = None
+    arrival: int | None = None
+    """That of the task's failure, by the `clock`. `None` for an error that no task has."""
     error_id: int = 0
     """That of its exception. It refers to none, since a traceback keeps the program's variables alive."""
     code: types.CodeType | None = None
@@ -61,7 +72,9 @@ class SeenFailure(NamedTuple):
 
     @classmethod
     def of(cls, task: Task, error: BaseException | None = None) -> SeenFailure:
-        return cls(FailedCall.of(task), weakref.ref(task._session), id(error), _last_rebuilt_code(error))
+        assert task.failure is not None
+        session = weakref.ref(task._session)
+        return cls(FailedCall.of(task), session, task.failure.arrival, id(error), _last_rebuilt_code(error))
 
     def without_inputs(self) -> SeenFailure:
         if isinstance(self.target, FailedCall):
@@ -69,12 +82,19 @@ class SeenFailure(NamedTuple):
         return self if isinstance(self.target, str) else self._replace(target=_REPLACED)
 
 
+class _RaisedCodes(NamedTuple):
+    """The `SeenFailure.code` of the exception that is being handled, and of the one that a prompt has shown last."""
+
+    handled: types.CodeType | None
+    shown: types.CodeType | None
+
+
 class _Latest(NamedTuple):
     failure: SeenFailure
-    raised_before: tuple[int, ...]
-    """The ids of :func:`_raised_errors` at that time."""
-    next_serial: int
-    """The tasks of its session that have a higher one were submitted afterwards."""
+    raised_before: _RaisedCodes
+    """As of the time when the program got it."""
+    newest_arrival: int
+    """Among all failures and other errors that the program has got."""
 
 
 _latest: _Latest | None = None
@@ -109,8 +129,8 @@ def note(failure: SeenFailure) -> None:
     if computation is not None and not (computation.is_blocking and computation.ended_at is not None):
         computation.handled_failure = failure if computation.is_in_call else None
     elif task_context.current_slot() is None:
-        session = None if failure.session is None else failure.session()
-        _latest = _Latest(failure, tuple(map(id, _raised_errors())), 0 if session is None else next(session._numbers))
+        arrival = next(clock) if failure.arrival is None else failure.arrival
+        _latest = _Latest(failure, _raised_codes(), max(arrival, 0 if _latest is None else _latest.newest_arrival))
         if not isinstance(failure.target, str):
             _release_other_inputs(failure.target.stored_inputs if isinstance(failure.target, FailedCall) else ())
         if failure.code is not None:
@@ -133,39 +153,53 @@ def note_raised(error: BaseException, handled: SeenFailure | None) -> None:
 def note_failed_among(tasks: Sequence[Task]) -> None:
     """For failed tasks that the program has got without their exceptions. One that it has just seen stays."""
     failure = None if _latest is None else _latest.failure
-    if failure is not None and isinstance(failure.target, FailedCall) and failure.session is not None:
-        session, number = failure.session(), failure.target.number
-        if any(task._session is session and task.number == number for task in tasks):
+    if failure is not None and isinstance(failure.target, FailedCall):
+        failures = (task.failure for task in tasks)
+        if any(each is not None and each.arrival == failure.arrival for each in failures):
             return
     if tasks:
         note(tasks[0].as_seen_failure())
 
 
 def note_status(task: Task) -> None:
-    """For a failed task whose status the program has read. That is news only if it is younger than the last failure."""
-    latest = _latest
-    is_same_session = latest is not None and latest.failure.session == weakref.ref(task._session)
-    if latest is None or not is_same_session or task.serial > latest.next_serial:
+    """For a failed task whose status the program has read. That is news only if its failure has arrived after all
+    those that the program has got."""
+    failure, latest = task.failure, _latest
+    if failure is not None and (latest is None or failure.arrival > latest.newest_arrival):
         note(task.as_seen_failure())
 
 
+def forget(session: Session) -> None:
+    """Drops the graph and the inputs of the last failure, if it belongs to this session."""
+    global _latest
+    latest = _latest
+    if latest is not None and latest.failure.session is not None and latest.failure.session() is session:
+        _latest = latest._replace(failure=latest.failure._replace(target=CLOSED))
+
+
 def find_latest() -> SeenFailure | None:
+    """The last failure. An earlier one becomes that if the program has raised its exception since."""
+    global _latest
     if (latest := _latest) is None:
         return None
-    for error in _raised_errors():
-        code = _last_rebuilt_code(error)
-        if code is latest.failure.code and code is not None:
+    raised = _raised_codes()
+    for code, code_before in zip(raised, latest.raised_before, strict=True):
+        if code is not None and code is latest.failure.code:
             break
-        if code is not None and id(error) not in latest.raised_before:
-            return next((failure for failure in list(_remembered) if failure.code is code), latest.failure)
+        if code is not None and code is not code_before:
+            failure = next((each for each in list(_remembered) if each.code is code), SeenFailure(_FORGOTTEN))
+            # `debug` raises an exception of its own, after which it must take the same failure again.
+            _latest = latest._replace(failure=failure, raised_before=raised)
+            return failure
     return latest.failure
 
 
-def _raised_errors() -> list[BaseException]:
-    """The exception that is being handled, and the one that a prompt has shown last."""
-    return [
-        error for error in (sys.exc_info()[1], getattr(sys, "last_value", None)) if isinstance(error, BaseException)
-    ]
+def _raised_codes() -> _RaisedCodes:
+    shown = getattr(sys, "last_value", None)
+    return _RaisedCodes(
+        handled=_last_rebuilt_code(sys.exc_info()[1]),
+        shown=_last_rebuilt_code(shown if isinstance(shown, BaseException) else None),
+    )
 
 
 def _last_rebuilt_code(error: BaseException | None) -> types.CodeType | None:

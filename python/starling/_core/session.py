@@ -54,6 +54,8 @@ class Session(Channel):
         self._cancelled_results: weakref.WeakSet[Task] = weakref.WeakSet()
         self.cancel_listeners: set[Callable[[], None]] = set()
         """They are called after each :meth:`cancel`, which may also concern finished tasks."""
+        self.last_retry = 0
+        """The time of the last :meth:`retry`, by `seen_failures.clock`."""
         self.has_submitted = False
         """True once the client has submitted a call."""
         # Unfinished fire-and-forget tasks, kept alive so that they can be found by key.
@@ -459,6 +461,8 @@ class Session(Channel):
             # The cluster might run an input again on one worker while another is still finishing it.
             repeated = set(self.rpc("dependencies", tasks=[task.number for task in tasks]))
             self.finishing.wait_for(lambda call: call.number in repeated)
+        if tasks:
+            self.last_retry = next(seen_failures.clock)
         with self._lock:
             for task in tasks:
                 task.status, task._value, task.failure = PENDING, None, None

@@ -49,10 +49,11 @@ class RaisedFailure(NamedTuple):
 class Failure:
     """The reason why a task has no result."""
 
-    __slots__ = ("key", "load_uncut", "pickled", "reason", "task", "text")
+    __slots__ = ("arrival", "key", "load_uncut", "pickled", "reason", "task", "text")
 
     def __init__(self, reason: int, text: str, pickled: bytes = b"") -> None:
         self.reason, self.text, self.pickled = reason, text, pickled
+        self.arrival = next(seen_failures.clock)
         self.key: Any = None
         """The key of the task that has killed its workers, if that is the reason."""
         self.task: weakref.ref[Task] | None = None
@@ -93,9 +94,8 @@ class Failure:
             note = origin_notes.add_note(error, task_key, origins, worker=worker)
         if task is not None:
             task._session.last_raised = RaisedFailure(task_key, self.has_killed_process, id(error), note, worker)
-            add_call_note(error, task_key, task=task)
-        # A closed client's own threads get such an error, and it can debug nothing.
-        if is_seen and self.reason != errors.CLUSTER_LOST:
+            add_call_note(error, task_key, worker, task=task)
+        if is_seen:
             other = SeenFailure(seen_failures.NOT_OF_FUNCTION)
             seen_failures.note(other if task is None else task.as_seen_failure(error))
         if self.key is not None and isinstance(error, errors.KilledWorker):
@@ -103,7 +103,9 @@ class Failure:
         return error
 
 
-def add_call_note(error: BaseException, key: Any, task: Task | None = None, call: KeptCall | None = None) -> None:
+def add_call_note(
+    error: BaseException, key: Any, worker: str, task: Task | None = None, call: KeptCall | None = None
+) -> None:
     """Names the arguments of the call with this key, which is given, or whose failure the task has."""
     # The notes of an exception that leaves a task reach the dashboard.
     if key is None or task_context.current_slot() is not None:
@@ -113,7 +115,7 @@ def add_call_note(error: BaseException, key: Any, task: Task | None = None, call
         from starling._core import call_notes
 
         if found := (call if task is None else call_notes.find_call(task, key)):
-            call_notes.add_note(error, found)
+            call_notes.add_note(error, found, worker)
 
 
 class Task:
@@ -225,7 +227,8 @@ class Task:
 
     def as_seen_failure(self, error: BaseException | None = None) -> SeenFailure:
         if self.failure is None or self.failure.task is None:
-            return SeenFailure(seen_failures.NOT_OF_FUNCTION, weakref.ref(self._session))
+            arrival = None if self.failure is None else self.failure.arrival
+            return SeenFailure(seen_failures.NOT_OF_FUNCTION, weakref.ref(self._session), arrival)
         return SeenFailure.of(self, error)
 
     def timeout_error(self) -> TimeoutError:

@@ -21,7 +21,7 @@ from starling._dask_compat.task_origins import GraphOutline
 from starling._graph.failed_graph import FailedGraph
 from starling._protocol.call_format import name_of
 from starling._protocol.error_format import CONTROL_ESCAPES
-from starling._protocol.urls import without_credentials
+from starling._protocol.urls import public_part_of_url
 
 _GRAPHS_MAX: Final = 16
 """For each future. In a loop, each `persist` may take the unfinished result of the one before."""
@@ -40,7 +40,7 @@ def record_failure(session: Session, error: BaseException, expression: Any, lowe
         with contextlib.suppress(Exception):
             origins = _GraphOrigins(lowered, expression)
             origin_notes.add_note(error, failure.key, [origins], replaced=failure.note, worker=failure.worker)
-            add_call_note(error, failure.key, call=origins.find_call(failure.key))
+            add_call_note(error, failure.key, failure.worker, call=origins.find_call(failure.key))
     # The computation's own tasks end with it, but the user may keep the future that has failed.
     elif (failed := _find_failed_input(session, lowered.graph, failure.key)) is not None:
         target = FailedCall.of(failed)
@@ -146,4 +146,4 @@ def _format_slice(number: int, lengths: tuple[int, ...]) -> str:
 
 
 def _without_secrets(path: str) -> str:
-    return without_credentials(path) if "://" in path else path
+    return public_part_of_url(path) if "://" in path else path

@@ -50,6 +50,15 @@ def note_for(function: Callable[..., Any], *args: Any, **kwargs: Any) -> str | N
         ("https://ann:pa55@host/a.nc?sig=t0p#access=t0p", "'https://host/a.nc'"),
         ("s3://AKIA:pa/55@bucket/a", "'s3://bucket/a'"),
         ("jdbc:sqlserver://host;password=pa55", "'jdbc:sqlserver://host'"),
+        ("jdbc:sqlserver://host;password=p@55", "'jdbc://...'"),
+        ("https://host/a?$filter=id='a'&api_key=t0p", "'https://host/a'"),
+        ("https://host/a?`b`&sig=t0p", "'https://host/a'"),
+        ("https://host?mail=ann@example.org&sig=t0p", "'https://...'"),
+        ("https://ann:pa?55@host/a", "'https://...'"),
+        ("zip://a.csv::https://ann:pa55@host/b.zip?c='d'&sig=t0p", "'zip://a.csv::https://host/b.zip'"),
+        ("/api/a?$filter='b'&sig=t0p", "'/api/a'"),
+        ("/data/part-?.csv", "'/data/part-?.csv'"),
+        (Path("https://host/a?$filter=id eq 'a'&sig=t0p"), "'https:/host/a'"),
     ],
 )
 def test_numbers_dates_paths_and_urls_are_named(value: Any, shown: str) -> None:
@@ -68,6 +77,7 @@ def test_numbers_dates_paths_and_urls_are_named(value: Any, shown: str) -> None:
         "aGVhZA.Ym9keQ.c2ln",
         "ann:pa55@host/a.csv",
         "host=db password=pa55 file=a.csv",
+        "https://host/a?$filter=id eq 1&sig=t0p",
         "see https://ann:pa55@host/a.csv",
         Path("https://ann:pa55@host/a.csv"),
         b"/data/a.csv",
@@ -106,7 +116,10 @@ CALLS: dict[str, Callable[[Client], object]] = {
 def test_a_failed_call_has_the_note(client: Client, way: str) -> None:
     with pytest.raises(ValueError, match="bad reading") as raised:
         CALLS[way](client)
-    assert "Raised by the call load(source='/data/b.csv', year=1999, ...)" in raised.value.__notes__
+    (note,) = raised.value.__notes__
+    call, _, worker = note.partition(", on the worker ")
+    assert call == "Raised by the call load(source='/data/b.csv', year=1999, ...)"
+    assert worker in {entry["name"] for entry in client.scheduler_info(-1)["workers"].values()}
     assert b"b.csv" not in pickle.dumps(raised.value)
 
 
@@ -114,6 +127,7 @@ def test_a_built_in_function_has_the_note(client: Client) -> None:
     with pytest.raises(FileNotFoundError) as raised:
         dask.delayed(open)("absent.csv").compute(scheduler=client)
     assert "Raised by the call open(file='absent.csv')" in raised.value.__notes__
+    assert "".join(raised.value.__notes__).count("on the worker ") == 1
 
 
 def test_a_failed_future_keeps_neither_data_nor_its_function(client: Client) -> None:

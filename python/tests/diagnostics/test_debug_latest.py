@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import gc
 import os
+import sys
 import threading
 import time
 import weakref
@@ -19,7 +20,9 @@ import pytest
 from interrupts import interrupted_when
 from waiting import until
 
-from starling import Client, TaskTimeout, as_completed, wait
+from starling import Client, ClusterLost, Future, TaskTimeout, as_completed, wait
+from starling._client.debug import debug_call
+from starling._core import seen_failures
 
 pytestmark = pytest.mark.own_cluster
 
@@ -167,3 +170,132 @@ def test_the_last_failure_does_not_keep_its_call_from_running_again(client: Clie
         client.gather(client.map(Path.read_text, [tmp_path / "late"]))
     (tmp_path / "late").write_text("there")
     assert client.gather(client.map(Path.read_text, [tmp_path / "late"])) == ["there"]
+
+
+def parse_after(gate: Path) -> None:
+    until(gate.exists)
+    raise KeyError("late")
+
+
+def failed_upload(client: Client, folder: Path) -> Future:
+    """The dependent of a read that fails once. The program has got its error."""
+    text = client.submit(Path.read_text, folder / "input")
+    uploaded = client.submit(Path.write_text, folder / "output", text)
+    with pytest.raises(FileNotFoundError):
+        uploaded.result()
+    (folder / "input").write_text("there")
+    return uploaded
+
+
+def test_debug_never_calls_the_dependent_of_a_failure_after_a_retry(client: Client, tmp_path: Path) -> None:
+    uploaded = failed_upload(client, tmp_path)
+    uploaded.retry()
+    uploaded.result()
+    (tmp_path / "output").unlink()
+    with pytest.raises(ValueError, match="retried"):
+        client.debug()
+    assert not (tmp_path / "output").exists()
+
+
+def test_the_companion_keeps_the_cause_of_a_failure_after_a_retry(client: Client, tmp_path: Path) -> None:
+    uploaded = failed_upload(client, tmp_path)
+    failed = seen_failures.FailedCall.of(uploaded._task)
+    uploaded.retry()
+    uploaded.result()
+    (tmp_path / "output").unlink()
+    with contextlib.suppress(ValueError):
+        assert debug_call(client._session, failed, force=False) == "there"
+    assert not (tmp_path / "output").exists()
+
+
+def test_debug_takes_a_failure_after_the_retry_of_another(client: Client) -> None:
+    retried, kept = client.map(parse, ["retried", "kept"])
+    wait([retried, kept])
+    retried.retry()
+    kept.exception()
+    with pytest.raises(KeyError, match="kept"):
+        client.debug()
+
+
+def test_debug_takes_the_exception_that_the_prompt_shows(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    shown, other = client.map(parse, ["shown", "other"])
+
+    def run_cell() -> None:
+        try:
+            shown.result()
+        finally:
+            other.exception()
+
+    with pytest.raises(KeyError) as raised:
+        run_cell()
+    for _ in range(2):
+        monkeypatch.setattr(sys, "last_value", raised.value, raising=False)
+        with pytest.raises(KeyError, match="shown") as raised:
+            client.debug()
+
+
+def test_debug_refuses_a_raised_exception_that_it_has_forgotten(client: Client) -> None:
+    first, second = client.map(parse, ["forgotten", "repeated"])
+    error = first.exception()
+    for _ in range(seen_failures._REMEMBERED_MAX):
+        second.exception()
+    try:
+        raise error
+    except KeyError:
+        with pytest.raises(ValueError, match="does not know which task"):
+            client.debug()
+
+
+@pytest.mark.parametrize("is_retried", [False, True])
+def test_a_status_counts_if_its_failure_is_the_later_one(client: Client, tmp_path: Path, is_retried: bool) -> None:
+    gate = tmp_path / "gate"
+    slow = client.submit(parse_after, gate)
+    if is_retried:
+        gate.touch()
+        slow.exception()
+        gate.unlink()
+        slow.retry()
+    client.submit(upload, pure=False).exception()
+    gate.touch()
+    until(lambda: slow.status == "error")
+    with pytest.raises(KeyError, match="late"):
+        client.debug()
+
+
+def test_the_status_of_an_old_failure_does_not_count_after_ctrl_c(client: Client) -> None:
+    old = client.submit(parse, "old")
+    until(old.done)
+    with interrupted_when(lambda: True):
+        client.submit(abs, 1, resources={"absent": 1}).result()
+    assert "error" in repr(old)
+    with pytest.raises(ValueError, match="it was an interrupt"):
+        client.debug()
+
+
+def test_debug_refuses_after_a_cluster_is_lost(client: Client) -> None:
+    with Client(n_workers=0, dashboard_address=None, set_as_default=False) as other:
+        pending = other.submit(abs, 1)
+        other.cluster._companion._process.kill()
+        with pytest.raises(ClusterLost):
+            pending.result()
+        with pytest.raises(ValueError, match="has lost its cluster"):
+            other.debug()
+        with pytest.raises(ValueError, match="cannot be debugged"):
+            client.debug()
+
+
+def test_closing_another_client_keeps_the_failure(client: Client) -> None:
+    Client(n_workers=0, dashboard_address=None, set_as_default=False).close()
+    with pytest.raises(OSError, match="earlier"):
+        client.debug()
+
+
+def test_a_closed_client_keeps_neither_graph_nor_inputs() -> None:
+    with Client(n_workers=1, threads_per_worker=1, dashboard_address=None, set_as_default=False) as other:
+        scattered = other.scatter(np.ones(10))
+        reference = weakref.ref(scattered._task)
+        other.submit(parse, scattered).exception()
+    del scattered
+    gc.collect()
+    assert reference() is None
+    assert seen_failures.find_latest().target == seen_failures.CLOSED

@@ -147,6 +147,7 @@ def test_a_failed_write_of_an_array_names_its_input_and_never_its_target(tmp_pat
     [
         ("https://ann:p@ss@host/a.csv?token=1&b=2", "https://host/a.csv"),
         ("zip://a.csv::s3://key:secret@bucket/b.zip?signature", "zip://a.csv::s3://bucket/b.zip"),
+        ("https://host/a.csv?$filter=id eq 'a'&token=1", "https://host/a.csv"),
         ("/data/who?.csv", "/data/who?.csv"),
     ],
 )

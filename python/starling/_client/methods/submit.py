@@ -121,6 +121,7 @@ class SubmitMethods(ClientBase):
         """Pickles a function, whose calls get new keys after a module has been reloaded. Raises `ClusterLost` if the
         client is closed."""
         if self._session.is_over and self not in open_clients.all_open():
+            seen_failures.note_other(seen_failures.CLOSED)
             raise ClusterLost("the client was closed: create a new Client")
         if self._session.program_watch is not None:
             self._session.program_watch.check()
