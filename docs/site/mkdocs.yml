@@ -115,6 +115,7 @@ nav:
       - reference/rust.md
       - reference/actors.md
       - reference/values.md
+      - reference/operating-entities.md
       - reference/entities.md
       - reference/from-dask.md
       - reference/sql.md
