@@ -110,6 +110,7 @@ nav:
       - reference/dask-names.md
       - reference/python-setup.md
       - reference/computations.md
+      - reference/python-limits.md
       - reference/native-arrays.md
       - reference/resume.md
       - reference/native-frames.md
