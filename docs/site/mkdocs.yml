@@ -124,6 +124,7 @@ nav:
       - reference/from-dask.md
       - reference/sql.md
       - reference/stores.md
+      - reference/terms.md
       - reference/messages.md
       - reference/clusters.md
       - reference/deployment.md
