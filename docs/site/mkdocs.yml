@@ -110,6 +110,7 @@ nav:
       - reference/dask-names.md
       - reference/python-setup.md
       - reference/computations.md
+      - reference/python-libraries.md
       - reference/nodes.md
       - reference/object-stores.md
       - reference/python-limits.md
