@@ -125,6 +125,7 @@ nav:
       - reference/from-dask.md
       - reference/sql.md
       - reference/stores.md
+      - reference/takeover.md
       - reference/files.md
       - reference/terms.md
       - reference/messages.md
