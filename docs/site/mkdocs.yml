@@ -110,14 +110,25 @@ nav:
       - reference/dask-names.md
       - reference/python-setup.md
       - reference/computations.md
+      - reference/python-libraries.md
+      - reference/nodes.md
+      - reference/object-stores.md
+      - reference/python-limits.md
+      - reference/native-arrays.md
       - reference/resume.md
       - reference/native-frames.md
       - reference/rust.md
       - reference/actors.md
       - reference/values.md
+      - reference/operating-entities.md
+      - reference/entities.md
       - reference/from-dask.md
       - reference/sql.md
       - reference/stores.md
+      - reference/takeover.md
+      - reference/files.md
+      - reference/terms.md
+      - reference/messages.md
       - reference/clusters.md
       - reference/deployment.md
   - API:
