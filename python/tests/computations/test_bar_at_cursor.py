@@ -58,11 +58,12 @@ def test_what_was_typed_ahead_stays_for_the_program() -> None:
         until(lambda: screen.lines)
         show_bar(device)
         assert os.read(device, 100) == b"yes\n"
-    assert (screen.lines, requests_of(screen)) == (["yes"], 0)
+    assert (screen.lines, requests_of(screen)) == (["yes", "last line"], 0)
 
 
-def test_a_terminal_that_does_not_answer_is_asked_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_terminal_that_does_not_answer_is_asked_once_and_gets_the_bar(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cursor, "_ANSWER_SECONDS", 0.01)
     with emulated_terminal(COLUMNS, answers=False) as (screen, device):
-        show_bar(device, after="ok")
-    assert (screen.lines, screen.frames, requests_of(screen)) == (["ok"], [], 1)
+        show_bar(device, "year 1999 ... ", "ok")
+    assert (screen.lines, requests_of(screen)) == (["last line", "year 1999 ... ok"], 1)
+    assert screen.frames

@@ -14,7 +14,7 @@ from starling._core.durations import deadline
 
 _REQUEST: Final = b"\x1b[6n"
 _REPORT: Final = re.compile(rb"\x1b\[\d+;(\d+)R")
-_ANSWER_SECONDS: Final = 2.0
+_ANSWER_SECONDS: Final = 1.0
 """A later report would appear as typed text, so this allows for a slow connection."""
 _BYTES_MAX: Final = 4096
 """Keys that are pressed meanwhile come before the report."""

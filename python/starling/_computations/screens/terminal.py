@@ -6,6 +6,7 @@ and leaves the cursor where the program expects it.
 
 Two places of the cursor are not safe, so the terminal is asked first. In the last column, any movement cancels the wrap
 that is due, and the next character overwrites the last. Within a line, the row may be the continuation of another.
+A terminal that cannot be asked still gets the bar, since both places are rare.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ class Terminal:
         size = self._measure()
         if self._stays_away or size is None or size.lines < _ROWS_MIN or not self._is_free():
             return self.release()
-        if self._guard is None and (find_column(self._stream) or size.columns) >= size.columns:
+        if self._guard is None and find_column(self._stream) == size.columns:
             self._stays_away = True
             return None
         # After a change of the size, the bar may be in any row below the cursor.
@@ -87,7 +88,7 @@ class Terminal:
     def finish(self, summary: Summary | None, advice: str | None) -> None:
         self.release()
         lines = plain_lines(summary, advice)
-        if not lines or not self._is_free() or find_column(self._stream) != 1:
+        if not lines or not self._is_free() or find_column(self._stream) not in (1, None):
             return
         size = self._measure()
         columns = (_DEFAULT_COLUMNS if size is None else size.columns) - 1
