@@ -79,7 +79,38 @@ pub(super) fn read_log(disk: &mut dyn Disk, hard_state: &HardState) -> Result<Ca
         let len = written.map_err(|source| QuorumError::Io { place: disk.display_path(LOG), source })?;
         return Ok(CachedLog { len, ..CachedLog::default() });
     };
-    let header = record::content(&file, 0)
+    let log = parse_log(disk, &file)?;
+    let next = log.entries.keys().next_back().copied().or(log.purged.map(|id| id.index)).map_or(0, |last| last + 1);
+    if hard_state.acknowledged.is_some_and(|end| next <= end) {
+        return Err(corruption_error(
+            disk,
+            LOG,
+            format!("entry {next} is missing or wrong, at byte {} of {}", log.len, file.len()),
+        ));
+    }
+    if log.len < file.len() as u64 {
+        let place = disk.display_path(LOG);
+        tracing::warn!(
+            place,
+            at = log.len,
+            len = file.len(),
+            "removed a record from the end of the log that was never acknowledged"
+        );
+        disk.truncate(LOG, log.len).map_err(|source| QuorumError::Io { place, source })?;
+    }
+    Ok(log)
+}
+
+/// The entries of the log up to the first record that is wrong. Unlike [`read_log`], it repairs nothing.
+pub(super) fn inspect_log(disk: &mut dyn Disk) -> Result<CachedLog, QuorumError> {
+    match read(disk, LOG)? {
+        Some(file) => parse_log(disk, &file),
+        None => Ok(CachedLog::default()),
+    }
+}
+
+fn parse_log(disk: &mut dyn Disk, file: &[u8]) -> Result<CachedLog, QuorumError> {
+    let header = record::content(file, 0)
         .and_then(|range| Some((range.end, postcard::from_bytes::<LogHeader>(&file[range]).ok()?)));
     let Some((mut offset, header)) = header.filter(|(_, header)| header.format == FORMAT) else {
         return Err(corruption_error(
@@ -91,29 +122,12 @@ pub(super) fn read_log(disk: &mut dyn Disk, hard_state: &HardState) -> Result<Ca
     let mut entries = BTreeMap::new();
     let mut next = header.purged.map_or(0, |id| id.index + 1);
     while offset < file.len() {
-        let entry = record::content(&file, offset)
+        let entry = record::content(file, offset)
             .and_then(|range| Some((range.end, postcard::from_bytes::<RaftEntry>(&file[range]).ok()?)))
             .filter(|(_, entry)| entry.log_id.index == next);
         let Some((end, entry)) = entry else { break };
         entries.insert(next, (entry, offset as u64));
         (offset, next) = (end, next + 1);
-    }
-    if hard_state.acknowledged.is_some_and(|end| next <= end) {
-        return Err(corruption_error(
-            disk,
-            LOG,
-            format!("entry {next} is missing or wrong, at byte {offset} of {}", file.len()),
-        ));
-    }
-    if offset < file.len() {
-        let place = disk.display_path(LOG);
-        tracing::warn!(
-            place,
-            at = offset,
-            len = file.len(),
-            "removed a record from the end of the log that was never acknowledged"
-        );
-        disk.truncate(LOG, offset as u64).map_err(|source| QuorumError::Io { place, source })?;
     }
     Ok(CachedLog { entries, purged: header.purged, len: offset as u64, has_stale_tail: false })
 }

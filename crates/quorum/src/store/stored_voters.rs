@@ -7,7 +7,7 @@ use std::path::Path;
 use openraft::EntryPayload;
 use starling_core::ids::NodeId;
 
-use super::{HardState, LOG, SNAPSHOT, files};
+use super::{LOG, SNAPSHOT, files};
 use crate::disk::{Disk, MemoryDisk};
 use crate::error::QuorumError;
 
@@ -17,7 +17,7 @@ use crate::error::QuorumError;
 /// # Errors
 /// The files cannot be read, or are damaged.
 pub fn stored_voters(directory: &Path) -> Result<BTreeSet<NodeId>, QuorumError> {
-    let log = files::read_log(&mut copy_of(directory, LOG)?, &HardState::default())?;
+    let log = files::inspect_log(&mut copy_of(directory, LOG)?)?;
     for (entry, _) in log.entries.values().rev() {
         if let EntryPayload::Membership(membership) = &entry.payload {
             return Ok(membership.voter_ids().collect());
@@ -27,7 +27,7 @@ pub fn stored_voters(directory: &Path) -> Result<BTreeSet<NodeId>, QuorumError> 
     Ok(snapshot.map(|(meta, _)| meta.last_membership.voter_ids().collect()).unwrap_or_default())
 }
 
-/// A disk with a copy of one file, since reading a log may repair it.
+/// A disk with a copy of one file, since opening the real one would lock it.
 fn copy_of(directory: &Path, name: &str) -> Result<MemoryDisk, QuorumError> {
     let (path, mut disk) = (directory.join(name), MemoryDisk::new());
     match std::fs::read(&path).and_then(|content| disk.replace(name, &content)) {
