@@ -110,15 +110,20 @@ def _sample_until_idle() -> None:
 
 def _time_imports(importing: dict[int, float], ticks: int) -> dict[int, float]:
     """Takes and returns the time of the last sample, for each thread that was importing then."""
-    now, frames, found = time.monotonic(), current_frames(), {}
+    now, found = time.monotonic(), {}
     for thread in list(functions_by_thread):
-        codes = (frame.f_code for frame in task_frames(frames.get(main_thread.executing_thread(thread))))
-        if any(code.co_filename == _IMPORT_SYSTEM and code.co_name == "_find_and_load" for code in codes):
+        # The frames of all threads include this one. In a variable, they would form a cycle that keeps tasks' data.
+        if _is_importing(current_frames().get(main_thread.executing_thread(thread))):
             # A late sample counts in full only within an import. The task may have held the GIL before that.
             seconds = now - importing[thread] if thread in importing else ticks * _TICK_SECONDS
             import_seconds[thread] = import_seconds.get(thread, 0.0) + seconds
             found[thread] = now
     return found
+
+
+def _is_importing(innermost: FrameType | None) -> bool:
+    codes = (frame.f_code for frame in task_frames(innermost))
+    return any(code.co_filename == _IMPORT_SYSTEM and code.co_name == "_find_and_load" for code in codes)
 
 
 def _record(ticks: int) -> None:
