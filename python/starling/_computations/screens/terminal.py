@@ -63,7 +63,7 @@ class Terminal:
         size = self._measure()
         if self._stays_away or size is None or size.lines < _ROWS_MIN or not self._is_free():
             return self.release()
-        if self._guard is None and find_column(self._stream) == size.columns:
+        if self._guard is None and (find_column(self._stream) or 1) >= size.columns:
             self._stays_away = True
             return None
         # After a change of the size, the bar may be in any row below the cursor.
