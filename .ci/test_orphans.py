@@ -23,6 +23,8 @@ STEP_OF_FOLDER = {
     "python/libraries": "all-libraries",
 }
 """These steps give pytest the whole folder. `api-check` has the one file that `promises` leaves out."""
+CHAT = Path("examples/chat")
+"""A workspace of its own, with one test program."""
 MOD_ITEM = re.compile(
     r"^(?P<attributes>(?: *#\[.*\n)*)(?P<indent> *)(?:pub\S* )?mod (?:r#)?(?P<name>\w+)(?P<end>;| \{)", re.MULTILINE
 )
@@ -150,7 +152,12 @@ def test_a_target_without_tests_does_not_count_as_tested():
 
 def test_each_test_in_rust_belongs_to_a_step():
     tested_files = list_tested_files(read_workspace())
+    chat_files = list_module_files(ROOT / CHAT / "tests/chat/main.rs", ROOT / CHAT / "tests/chat")
+    assert STEPS["chat"].command == f"{CHAT}/check"
     for file in search(r"^\s*#\[(\w+::)?test\b", "*.rs"):
+        if file.is_relative_to(CHAT):
+            assert ROOT / file in chat_files, f"no `mod` names {file}"
+            continue
         assert ROOT / file in tested_files, f"no `mod` names {file}, or its target has `test = false`"
         package = find_owner(str(file))
         assert package, f"{file} is outside the workspace"

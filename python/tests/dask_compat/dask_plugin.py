@@ -1,7 +1,7 @@
 """Runs Dask's own tests on a two-slot cluster: `pytest -p dask_plugin --pyargs dask.bag`.
 
-Those tests select Dask's schedulers by name, so each name is redirected to the client. `docs/internals/test-suites.md` has the
-command.
+Those tests select Dask's schedulers by name, so each name is redirected to the client. The command is in
+`docs/internals/test-suites.md`.
 """
 
 from __future__ import annotations
