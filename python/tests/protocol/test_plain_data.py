@@ -59,7 +59,7 @@ def misbehave(marker: Path, way: str) -> None:
         return answer()
 
     payload = pickle.dumps(Payload(marker), 5)
-    error_format.pack = lambda error, store: (
+    error_format.pack = lambda error, store, worker: (
         "ValueError: no answer",
         payload if way == "outer" else pickle.dumps((payload, [], b"")),
     )
