@@ -2,9 +2,9 @@
 
 use starling_testing::fuzzing::{decoder, encode_all, sequence};
 
-use crate::end::EndReason;
-use crate::layout::{find_difference, layout_of_type};
-use crate::wire::{NoReply, ToHost, ToSender, Version};
+use crate::protocol::end_reason::EndReason;
+use crate::protocol::layout::{find_difference, layout_of_type};
+use crate::protocol::wire::{NoReply, ToHost, ToSender, Version};
 
 starling_testing::watch_allocations!();
 

@@ -3,7 +3,10 @@
 use starling_core::wire::PROTOCOL_VERSION;
 use starling_testing::layouts::{assert_layouts, layout_of};
 
-use crate::{deadlock, layout, route, spawned, wire};
+use crate::addresses::route;
+use crate::deadlock::graph;
+use crate::hosting::snapshots;
+use crate::protocol::{layout, wire};
 
 #[test]
 fn messages_keep_their_layouts() {
@@ -13,8 +16,8 @@ fn messages_keep_their_layouts() {
         // These are payloads.
         layout_of::<wire::ActorInfo>(),
         layout_of::<wire::ClaimState>(),
-        layout_of::<(deadlock::Blocked, deadlock::Wait)>(),
-        layout_of::<spawned::Snapshot>(),
+        layout_of::<(graph::Blocked, graph::Wait)>(),
+        layout_of::<snapshots::Snapshot>(),
         layout_of::<route::SerializedAddr>(),
         layout_of::<layout::Layout>(),
         layout_of::<layout::Extension>(),

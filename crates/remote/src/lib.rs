@@ -16,73 +16,67 @@
 //! Every message is in one of four states, which the sender can observe: rejected with an error, in flight and counted
 //! in the window, handled and credited back, or lost. The next use of the address reports a loss.
 
+// The folders follow a message, and each imports only from those below it:
+//
+//   addresses   where a program sends a message, and how it finds the actor
+//   actors      the node's actor system, which owns the next two, and serves the links of other nodes
+//   links       the way to an actor of another node
+//   hosting     the actors of this node, with the windows of their senders
+//   mailbox     the envelope, the handler, and the answer
+//   deadlock    the waits of handlers for each other
+//   flow        queues and windows that both ends of a link use
+//   protocol    what travels
+
 // Programs can name this crate's public types, so new ones must be able to grow.
 #![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 
 mod actors;
-mod addr;
-mod busy_poll;
-mod byte_window;
-mod claims;
+mod addresses;
 mod deadlock;
-mod delivery;
-mod draining;
-mod end;
 mod error;
+mod flow;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
-mod group;
-mod hosted;
-mod layout;
+mod hosting;
 #[cfg(test)]
 mod layout_tests;
-mod link_flow;
-mod message;
-mod metrics;
-mod on_demand;
-mod outgoing;
-mod peer;
-mod receipt;
-mod recipient;
-mod route;
-mod sending;
-mod serve;
-mod spans;
-mod spawned;
-mod table;
-mod tells;
+mod links;
+mod mailbox;
+mod protocol;
 #[cfg(test)]
 mod tests;
-mod turns;
-mod wire;
 
+#[doc(hidden)]
+pub use actors::draining::ExemptHandler;
 pub use actors::{Actors, Directory, TaskHost};
-pub use addr::{Asking, RemoteAddr};
-pub use delivery::Delivered;
+pub use addresses::addr::{Asking, RemoteAddr};
+pub use addresses::group::{Broadcast, Group};
 #[doc(hidden)]
-pub use draining::{DrainDeadlines, ExemptHandler};
-#[doc(hidden)]
-pub use end::contain_panic;
-pub use end::{EndReason, Ended};
+pub use addresses::on_demand::MAILBOX_CAPACITY;
+pub use addresses::on_demand::StartError;
+pub use addresses::recipient::{RecipientRequest, RemoteRecipient};
 pub use error::{Refused, RegisterError, RemoteError};
-pub use group::{Broadcast, Group};
-pub use message::{Accepts, Handling, MessageDef, RemoteMessage};
-pub use metrics::{ActorMetrics, HandlingTimes};
 #[doc(hidden)]
-pub use on_demand::MAILBOX_CAPACITY;
-pub use on_demand::StartError;
-pub use recipient::{RecipientRequest, RemoteRecipient};
-pub use spawned::{SNAPSHOT_BYTES_MAX, SNAPSHOTS_BYTES_MAX, Snapshot};
+pub use hosting::draining::DrainDeadlines;
+pub use hosting::snapshots::{SNAPSHOT_BYTES_MAX, SNAPSHOTS_BYTES_MAX, Snapshot};
+pub use mailbox::delivery::{Accepts, Delivered};
+pub use mailbox::dispatch::Handling;
+#[doc(hidden)]
+pub use mailbox::end_observer::contain_panic;
+pub use mailbox::metrics::{ActorMetrics, HandlingTimes};
+#[doc(hidden)]
+pub use mailbox::turns::share_thread;
+pub use protocol::end_reason::{EndReason, Ended};
+pub use protocol::message::{MessageDef, RemoteMessage};
+pub use protocol::wire::{MESSAGE_BYTES_MAX, NAME_BYTES_MAX, Version};
 pub use starling_core::directory::Holder;
 pub use starling_macros::RemoteMessage;
-#[doc(hidden)]
-pub use turns::share_thread;
-pub use wire::{MESSAGE_BYTES_MAX, NAME_BYTES_MAX, Version};
 
 /// The names that generated code refers to.
 #[doc(hidden)]
 pub mod __remote {
-    pub use crate::delivery::Delivered;
-    pub use crate::message::{Accepts, Handling, MessageDef, RemoteMessage};
+    pub use crate::mailbox::delivery::{Accepts, Delivered};
+    pub use crate::mailbox::dispatch::Handling;
+    pub use crate::protocol::message::{MessageDef, RemoteMessage};
     pub use {actix, inventory};
 }

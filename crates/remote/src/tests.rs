@@ -15,11 +15,12 @@ use tokio::time::timeout;
 use crate as starling_remote;
 use crate::RemoteMessage;
 use crate::actors::Actors;
-use crate::addr::RemoteAddr;
+use crate::addresses::addr::RemoteAddr;
 use crate::error::RemoteError;
-use crate::message::{MessageDef, MessageType};
-use crate::tells::LostTells;
-use crate::wire::{NoReply, ToHost, WINDOW};
+use crate::flow::tells::LostTells;
+use crate::protocol::message::MessageDef;
+use crate::protocol::message_type::MessageType;
+use crate::protocol::wire::{NoReply, ToHost, WINDOW};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -123,7 +124,7 @@ async fn a_message_of_another_version_or_shape_is_refused_by_name() {
     target.report_losses_to(&lost);
     target.window.try_acquire().unwrap().forget();
     target.tell(&defined_as(MessageDef { name: "no::Such", ..Ping::DEF }), &[5], None).unwrap();
-    target.flush(&sender_actors).await;
+    target.flush(sender_actors.waits()).await;
     assert_eq!(lost.take(), Some((1, unknown)));
 }
 
@@ -145,7 +146,7 @@ async fn a_peer_that_exceeds_the_window_or_sends_malformed_frames_is_disconnecte
         item(&ToHost::Tell { target: 9, message: 0, payload: &[1] }),
         item(&ToHost::Tell { target: 0, message: 9, payload: &[1] }),
         item(&ToHost::Watch { target: 4_000_000_000 }),
-        item(&ToHost::Layout { layout: &vec![0; crate::layout::LAYOUT_BYTES_MAX + 1] }),
+        item(&ToHost::Layout { layout: &vec![0; crate::protocol::layout::LAYOUT_BYTES_MAX + 1] }),
         item(&ToHost::Group { ask: 0, name: &"x".repeat(1000) }),
         // All of these arrive before the actor handles the first one, since it runs on the same thread.
         tell.repeat(WINDOW as usize + 2),

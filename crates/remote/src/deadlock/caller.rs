@@ -5,10 +5,10 @@
 //! for all such handlers of the actor. A wait in a task that a handler has spawned counts for none.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{self, Poll};
 use std::time::{Duration, Instant};
 
@@ -20,11 +20,8 @@ use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::task::{Id as TaskId, try_id};
 
-pub(crate) use super::graph::Origin;
-use super::{Blocked, Wait};
-use crate::hosted::{HostedActor, HostedStatus};
-use crate::table::ActorTable;
-use crate::wire::ActorId;
+use crate::deadlock::graph::Origin;
+use crate::protocol::wire::ActorId;
 
 /// The time for which an actor must take no message to count as blocked by a future in its context.
 const STALL_TIMEOUT: Duration = Duration::from_millis(250);
@@ -39,7 +36,7 @@ thread_local! {
 pub(crate) struct RunningHandler {
     actor: (NodeId, ActorId),
     origin: Origin,
-    /// The task of the actor, if the handler [counts as the actor itself](is_called_by).
+    /// The task of the actor, if the handler [counts as the actor itself](ActorTask::is_caller).
     task: Option<TaskId>,
     /// The last actor for which a wait of this handler was broken.
     cycle_with: Option<ActorId>,
@@ -91,19 +88,6 @@ impl<A: Actor, T> ActorFuture<A> for ScopedActorFuture<A, T> {
     }
 }
 
-/// Records that the current task is that of this actor.
-pub(crate) fn note_actor_task(actor: &HostedStatus) {
-    actor.task.get_or_init(try_id);
-    HAS_ACTORS.set(true);
-}
-
-/// Returns whether the caller runs in the actor's context, or in a `ResponseFuture` of one of its handlers. Such a
-/// caller must not wait for the actor's asynchronous handlers, since it may be one of them.
-pub(crate) fn is_called_by(actor: &HostedStatus) -> bool {
-    let caller = HANDLER.get().and_then(|handler| handler.task).or_else(try_id);
-    caller.is_some() && actor.task.get() == Some(&caller)
-}
-
 pub(super) fn note_cycle_with(actor: ActorId) {
     HANDLER.set(HANDLER.get().map(|handler| RunningHandler { cycle_with: Some(actor), ..handler }));
 }
@@ -114,7 +98,7 @@ pub(super) fn is_in_cycle_with(actor: ActorId) -> bool {
 
 /// The code that waits.
 #[derive(Clone, Copy)]
-pub(super) enum Caller {
+pub(crate) enum Caller {
     Handler((NodeId, ActorId), Origin),
     /// A task on a thread of actors, which may be the task of one.
     Task(TaskId),
@@ -122,7 +106,7 @@ pub(super) enum Caller {
 
 impl Caller {
     /// `None` if no handler can be waiting.
-    pub(super) fn current() -> Option<Caller> {
+    pub(crate) fn current() -> Option<Caller> {
         match HANDLER.get() {
             Some(handler) => Some(Caller::Handler(handler.actor, handler.origin)),
             None if HAS_ACTORS.get() => try_id().map(Caller::Task),
@@ -131,30 +115,11 @@ impl Caller {
     }
 }
 
-/// The actor in whose handler or context the caller runs.
-pub(crate) struct CallingActor {
-    pub(crate) hosted: Arc<HostedActor>,
-    /// False if the caller is no handler of a remote message, but a timer, for example.
-    pub(crate) is_in_handler: bool,
-}
-
-/// `None` unless the caller is an actor of this node.
-pub(crate) fn calling_actor(table: &ActorTable, node: NodeId) -> Option<CallingActor> {
-    match Caller::current()? {
-        Caller::Handler((host, actor), _) => {
-            Some(CallingActor { hosted: table.get(actor).filter(|_| host == node)?, is_in_handler: true })
-        }
-        Caller::Task(task) => {
-            let hosted = table.of_task(task).into_iter().next()?;
-            let is_in_handler = !hosted.status.actor_task.handlers.lock().is_empty();
-            Some(CallingActor { hosted, is_in_handler })
-        }
-    }
-}
-
-/// What a wait in an actor's own task may block.
+/// The task of an actor's context, and what a wait in it may block.
 #[derive(Default)]
 pub(crate) struct ActorTask {
+    /// It is set before the first handler runs.
+    id: OnceLock<Option<TaskId>>,
     /// The running handlers with private futures.
     handlers: Arc<Mutex<Slab<Origin>>>,
     probe: Mutex<Option<MailboxProbe>>,
@@ -177,12 +142,33 @@ impl Drop for PrivateHandler {
 }
 
 impl ActorTask {
+    /// Records that the current task is the actor's.
+    pub(crate) fn note_current(&self) {
+        self.id.get_or_init(try_id);
+        HAS_ACTORS.set(true);
+    }
+
+    pub(crate) fn id(&self) -> Option<TaskId> {
+        *self.id.get()?
+    }
+
+    /// Returns whether the caller runs in the actor's context, or in a `ResponseFuture` of one of its handlers. Such a
+    /// caller must not wait for the actor's asynchronous handlers, since it may be one of them.
+    pub(crate) fn is_caller(&self) -> bool {
+        let caller = HANDLER.get().and_then(|handler| handler.task).or_else(try_id);
+        caller.is_some() && caller == self.id()
+    }
+
+    pub(crate) fn has_private_handlers(&self) -> bool {
+        !self.handlers.lock().is_empty()
+    }
+
     pub(crate) fn add_handler(&self, origin: Origin) -> PrivateHandler {
         PrivateHandler(Arc::clone(&self.handlers), self.handlers.lock().insert(origin))
     }
 
     /// The earliest handler of each sender, since a flush that waits for a later one waits for that one too.
-    fn earliest_handlers(&self) -> Vec<Origin> {
+    pub(crate) fn earliest_handlers(&self) -> Vec<Origin> {
         let mut earliest: BTreeMap<Origin, Origin> = BTreeMap::new();
         for (_, origin) in &*self.handlers.lock() {
             let first = earliest.entry(origin.in_first_batch()).or_insert(*origin);
@@ -192,8 +178,8 @@ impl ActorTask {
     }
 
     /// Returns whether the actor has taken no message for a while, as in `Context::wait`.
-    fn is_stalled(&self, actor: &HostedActor) -> bool {
-        let (mut probe, handled) = (self.probe.lock(), actor.status.stats.handled());
+    pub(crate) fn is_stalled(&self, handled: u64, send_barrier: impl FnOnce() -> oneshot::Receiver<()>) -> bool {
+        let mut probe = self.probe.lock();
         if let Some(probe) = &mut *probe
             && probe.passed.try_recv() == Err(TryRecvError::Empty)
         {
@@ -202,29 +188,7 @@ impl ActorTask {
             }
             return probe.since.elapsed() >= STALL_TIMEOUT;
         }
-        *probe = Some(MailboxProbe { passed: actor.send_barrier(), handled, since: Instant::now() });
+        *probe = Some(MailboxProbe { passed: send_barrier(), handled, since: Instant::now() });
         false
     }
-}
-
-/// Pairs each wait with everything that it blocks.
-pub(super) fn attribute(table: &ActorTable, waits: Vec<(Caller, Wait)>) -> Vec<(Blocked, Wait)> {
-    let (mut report, mut by_task) = (Vec::new(), HashMap::<TaskId, Vec<Wait>>::new());
-    for (caller, wait) in waits {
-        match caller {
-            Caller::Handler(actor, origin) => report.push((Blocked::Handler(actor, origin), wait)),
-            Caller::Task(task) => by_task.entry(task).or_default().push(wait),
-        }
-    }
-    for (task, waits) in by_task {
-        for actor in table.of_task(task) {
-            let task = &actor.status.actor_task;
-            let location = (actor.status.node, actor.id);
-            let handlers = task.earliest_handlers().into_iter().map(|origin| Blocked::Handler(location, origin));
-            for blocked in handlers.chain(task.is_stalled(&actor).then_some(Blocked::Mailbox(actor.id))) {
-                report.extend(waits.iter().map(|wait| (blocked, *wait)));
-            }
-        }
-    }
-    report
 }

@@ -8,17 +8,17 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
 
-use crate::wire::ActorId;
+use crate::protocol::wire::ActorId;
 
 /// The waits of each node, with what they block.
-pub(super) type Reports = BTreeMap<NodeId, Vec<(Blocked, Wait)>>;
+pub(crate) type Reports = BTreeMap<NodeId, Vec<(Blocked, Wait)>>;
 
 /// A wait for the handlers of the actor `actor` on `node`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Wait {
     /// Unique on the waiting node.
     pub(super) id: u64,
-    pub(super) node: NodeId,
+    pub(crate) node: NodeId,
     pub(super) actor: ActorId,
     pub(super) kind: WaitKind,
     /// Unix time.
@@ -28,7 +28,7 @@ pub(crate) struct Wait {
 /// The handlers that a wait needs to end. Every wait also needs the actor to take messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum WaitKind {
-    /// Those of an address's tells, up to a [batch](crate::tells::TellBatch). All addresses on a link are 0.
+    /// Those of an address's tells, up to a [batch](crate::flow::tells::TellBatch). All addresses on a link are 0.
     Flush { address: u64, batch: u64 },
     /// Those that hold the node's window.
     Window,
@@ -88,7 +88,7 @@ fn groups_of(blocked: Blocked) -> [Option<Group>; 2] {
 }
 
 /// The ids of the waits of `node` that close cycles.
-pub(super) fn waits_to_break(node: NodeId, reports: &Reports) -> Vec<u64> {
+pub(crate) fn waits_to_break(node: NodeId, reports: &Reports) -> Vec<u64> {
     let waits: Vec<(NodeId, Blocked, Wait)> = reports
         .iter()
         .flat_map(|(node, report)| report.iter().map(|(blocked, wait)| (*node, *blocked, *wait)))

@@ -1,0 +1,273 @@
+//! The address of an actor on any node: [`RemoteAddr`].
+
+use std::any::type_name;
+use std::fmt;
+use std::future::IntoFuture;
+use std::hash::{Hash, Hasher};
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::{Actor, Addr};
+use futures::future::BoxFuture;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use starling_core::ids::NodeId;
+
+use crate::actors::Actors;
+use crate::addresses::recipient::RemoteRecipient;
+use crate::addresses::route::{Address, Purpose, SerializedAddr};
+use crate::addresses::sending::DEFAULT_TIMEOUT;
+use crate::error::{Refused, RemoteError};
+use crate::hosting::hosted::HostedActor;
+use crate::mailbox::delivery::Accepts;
+use crate::mailbox::dispatch::{EnqueueFn, enqueue};
+use crate::protocol::end_reason::{EndReason, Ended};
+use crate::protocol::message::RemoteMessage;
+use crate::protocol::wire::ActorId;
+
+/// The address of an actor of type `A`, on this node or another. It is cheap to clone. It can be part of a message or
+/// an argument of a task; there it belongs to the node that receives it.
+///
+/// An actor gets the messages of one sender in the order in which they were sent, whatever their types. One node can
+/// have at most 4,096 unhandled messages to one actor, and 64 MiB if that is on another node. An address that was found by name follows the name to its next
+/// holder.
+///
+/// ```no_run
+/// # use actix::{Actor, Context, Handler, Message};
+/// # use starling_remote::{Actors, RemoteMessage};
+/// # #[derive(serde::Serialize, serde::Deserialize, Message, RemoteMessage)]
+/// # #[rtype(result = "u64")]
+/// # #[remote(Counter, crate = starling_remote)]
+/// # struct Add(u64);
+/// # struct Counter(u64);
+/// # impl Actor for Counter {
+/// #     type Context = Context<Counter>;
+/// # }
+/// # impl Handler<Add> for Counter {
+/// #     type Result = u64;
+/// #     fn handle(&mut self, Add(n): Add, _: &mut Context<Counter>) -> u64 {
+/// #         self.0 += n;
+/// #         self.0
+/// #     }
+/// # }
+/// # async fn run(node: Actors) -> Result<(), Box<dyn std::error::Error>> {
+/// let counter = node.lookup::<Counter>("hits").await?;
+/// let total = counter.send(Add(1)).await?; // waits for the answer
+/// counter.tell(Add(2)).await?; // waits only while the actor's window is full
+/// counter.do_send(Add(3))?; // never waits
+/// counter.flush().await?; // waits until the actor has handled them
+/// # Ok(())
+/// # }
+/// ```
+pub struct RemoteAddr<A: Actor> {
+    address: Arc<Address>,
+    actor: PhantomData<fn() -> A>,
+}
+
+impl<A: Actor> Clone for RemoteAddr<A> {
+    fn clone(&self) -> RemoteAddr<A> {
+        RemoteAddr { address: self.address.clone(), actor: PhantomData }
+    }
+}
+
+impl<A: Actor> RemoteAddr<A> {
+    pub(crate) fn new(actors: &Actors, name: Option<String>, node: NodeId, actor: ActorId) -> RemoteAddr<A> {
+        RemoteAddr::from_parts(Some(actors.clone()), SerializedAddr { name, node, actor })
+    }
+
+    fn from_parts(actors: Option<Actors>, parts: SerializedAddr) -> RemoteAddr<A> {
+        RemoteAddr { address: Address::new(actors, Some(type_name::<A>()), parts), actor: PhantomData }
+    }
+
+    /// Marks a new address, which has no clones yet.
+    pub(crate) fn on_demand(mut self) -> RemoteAddr<A> {
+        if let Some(address) = Arc::get_mut(&mut self.address) {
+            address.is_on_demand = true;
+        }
+        self
+    }
+
+    /// The node that hosts the actor, as far as this address knows.
+    pub fn node(&self) -> NodeId {
+        self.address.location().0
+    }
+
+    /// The name by which the actor was found, if it was found by name.
+    pub fn name(&self) -> Option<&str> {
+        self.address.name.as_deref()
+    }
+
+    /// Sets the node or client that sends messages to this address. Only an address that was decoded from stored bytes
+    /// needs it: one inside a message or an argument of a task belongs to the node that receives it. On other addresses
+    /// `bind` does nothing.
+    pub fn bind(self, actors: &Actors) -> RemoteAddr<A> {
+        self.address.bind(actors);
+        self
+    }
+
+    /// The address for one message type, without the type of the actor. It counts as a clone of this address.
+    pub fn recipient<M: RemoteMessage>(&self) -> RemoteRecipient<M>
+    where
+        A: Accepts<M>,
+    {
+        RemoteRecipient::new(self.address.clone())
+    }
+
+    /// Sends a message and waits for the answer: `addr.send(message).await`. The wait ends after 30 s, or after the
+    /// given [`deadline`](Asking::deadline), and includes the wait for capacity in the actor's window. Nothing is sent
+    /// before the first poll. If the address has a name that no actor holds at the moment, the message goes to the next
+    /// holder.
+    ///
+    /// # Errors
+    /// Each [`RemoteError`] says whether the actor may have handled the message.
+    pub fn send<M: RemoteMessage>(&self, message: M) -> Asking<A, M>
+    where
+        A: Accepts<M>,
+    {
+        Asking { addr: self.clone(), message, deadline: DEFAULT_TIMEOUT }
+    }
+
+    /// As [`send`](RemoteAddr::send), without a deadline, and without waiting for the next holder of the name. For
+    /// senders that keep the order of their messages across a restart.
+    ///
+    /// # Errors
+    /// The message itself if the actor has not got it, and `None` if it may have.
+    #[doc(hidden)]
+    pub async fn send_once<M: RemoteMessage>(&self, message: M) -> Result<M::Result, Option<M>>
+    where
+        A: Accepts<M>,
+    {
+        let mut message = Some(message);
+        if self.address.current_route(Purpose::Ask).is_err() {
+            return Err(message);
+        }
+        let answer = self.address.ask_once(&mut message, find_enqueue::<A, M>, None).await;
+        answer.map_err(|_| message)
+    }
+
+    /// Queues a message, and waits while the actor's window is full. `Ok` does not mean that the actor has handled the
+    /// message. If the message is lost, the next use of the address, or [`flush`](RemoteAddr::flush), reports that.
+    ///
+    /// While the actor moves to another node, the call waits for up to 30 s. To learn of a move, the first tell to a
+    /// named actor on another node waits for one round trip.
+    ///
+    /// # Errors
+    /// [`RemoteError::Undelivered`] if earlier messages were lost. Any other error says why this message cannot be
+    /// queued.
+    pub async fn tell<M: RemoteMessage>(&self, message: M) -> Result<(), RemoteError>
+    where
+        A: Accepts<M>,
+    {
+        self.address.tell(message, find_enqueue::<A, M>).await
+    }
+
+    /// Queues a message if that is possible without waiting.
+    ///
+    /// If the holder of the name has ended, a next holder on this node gets the message. Otherwise the call fails and
+    /// starts a lookup, so that later calls reach a holder on another node.
+    ///
+    /// # Errors
+    /// Each error returns the message. [`RemoteError::Full`] means that the actor's window is full,
+    /// [`RemoteError::Undelivered`] that earlier messages were lost, [`RemoteError::Stopped`] that the actor has
+    /// stopped. Any other error says why the message cannot be queued.
+    pub fn do_send<M: RemoteMessage>(&self, message: M) -> Result<(), Refused<M>>
+    where
+        A: Accepts<M>,
+    {
+        self.address.do_send(message, find_enqueue::<A, M>)
+    }
+
+    /// Waits until the actor has handled every earlier `tell` and `do_send` of this address and its clones, including
+    /// the futures of asynchronous handlers. If the actor is on another node, it also waits for those of this node's
+    /// other addresses. It does not wait for the answer to a `send`. An actor that flushes its own address waits only
+    /// until the handlers have started.
+    ///
+    /// # Errors
+    /// [`RemoteError::Undelivered`] if some messages were not handled, or if that cannot be known.
+    pub async fn flush(&self) -> Result<(), RemoteError> {
+        self.address.flush().await
+    }
+
+    /// Waits until the actor has ended or its node is gone, and returns the reason. This watches the actor that the
+    /// address leads to at the time of the call, not later holders of its name.
+    ///
+    /// # Errors
+    /// [`RemoteError::NotBound`] if the address belongs to no node.
+    pub async fn end_reason(&self) -> Result<EndReason, RemoteError> {
+        self.address.end_reason().await
+    }
+
+    /// As [`end_reason`](RemoteAddr::end_reason), but says only whether the actor or its node is gone.
+    ///
+    /// # Errors
+    /// [`RemoteError::NotBound`] if the address belongs to no node.
+    pub async fn ended(&self) -> Result<Ended, RemoteError> {
+        Ok(if self.end_reason().await? == EndReason::NodeLost { Ended::NodeLost } else { Ended::Stopped })
+    }
+
+    pub(crate) fn location(&self) -> (NodeId, ActorId) {
+        self.address.location()
+    }
+}
+
+fn find_enqueue<A: Accepts<M>, M: RemoteMessage>(hosted: &HostedActor) -> Option<EnqueueFn> {
+    hosted.addr.is::<Addr<A>>().then_some(enqueue::<A, M>)
+}
+
+/// A message whose answer is awaited.
+#[must_use = "the message is sent when this is awaited"]
+pub struct Asking<A: Actor, M> {
+    addr: RemoteAddr<A>,
+    message: M,
+    deadline: Duration,
+}
+
+impl<A: Actor, M> Asking<A, M> {
+    /// Sets the time limit for the answer.
+    pub fn deadline(self, deadline: Duration) -> Asking<A, M> {
+        Asking { deadline, ..self }
+    }
+}
+
+impl<A: Accepts<M>, M: RemoteMessage> IntoFuture for Asking<A, M> {
+    type Output = Result<M::Result, RemoteError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move { self.addr.address.ask(self.message, self.deadline, find_enqueue::<A, M>).await })
+    }
+}
+
+impl<A: Actor> fmt::Debug for RemoteAddr<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "RemoteAddr<{}>({})", type_name::<A>(), self.address.label())
+    }
+}
+
+/// Two addresses are equal if they lead to the same actor at the moment. An address always equals its clones, and its
+/// hash does not change when it follows its name.
+impl<A: Actor> PartialEq for RemoteAddr<A> {
+    fn eq(&self, other: &RemoteAddr<A>) -> bool {
+        self.address == other.address
+    }
+}
+
+impl<A: Actor> Eq for RemoteAddr<A> {}
+
+impl<A: Actor> Hash for RemoteAddr<A> {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.address.hash(hasher);
+    }
+}
+
+impl<A: Actor> Serialize for RemoteAddr<A> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.address.to_serialized().serialize(serializer)
+    }
+}
+
+impl<'de, A: Actor> Deserialize<'de> for RemoteAddr<A> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<RemoteAddr<A>, D::Error> {
+        Ok(RemoteAddr::from_parts(Actors::current(), SerializedAddr::deserialize(deserializer)?))
+    }
+}

@@ -1,0 +1,4 @@
+//! The sending side of the links to other nodes.
+
+pub(crate) mod busy_poll;
+pub(crate) mod peer;

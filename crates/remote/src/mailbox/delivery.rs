@@ -1,0 +1,328 @@
+//! The envelope of a message in an actor's mailbox, and the run of its handler.
+//!
+//! A message is handled once its handler has a result, so for an asynchronous handler once its future has ended. Until
+//! then it counts in the sender's window, unless it is a request from the same node.
+
+use std::any::{Any, TypeId};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use actix::dev::MessageResponse;
+use actix::fut::wrap_future;
+use actix::{
+    Actor, ActorContext, AsyncContext, Context, Handler, Message, MessageResult, Response, ResponseActFuture,
+    ResponseFuture,
+};
+use futures::FutureExt;
+use futures::future::{Either, select};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use starling_context::Trace;
+use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::task::{self, LocalSet};
+use tracing::{Instrument, Span};
+
+use crate::deadlock::caller::{PrivateHandler, RunningHandler};
+use crate::mailbox::end_observer::EndObserver;
+use crate::mailbox::metrics::Sample;
+use crate::mailbox::receipt::{FlowControl, Receipt, Reply};
+use crate::mailbox::spans::{InstrumentedActorFuture, handler_span};
+use crate::mailbox::status::HostedStatus;
+use crate::mailbox::turns::yield_if_turn_is_over;
+use crate::protocol::end_reason::EndReason;
+use crate::protocol::message::RemoteMessage;
+use crate::protocol::wire::NoReply;
+
+/// An actor that accepts messages of type `M` from other nodes.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` does not take `{M}` from other nodes",
+    note = "list the actor on the message: `#[derive(RemoteMessage)] #[remote({Self})]`, or use `starling::accept!`"
+)]
+pub trait Accepts<M: RemoteMessage>: Actor<Context = Context<Self>> + Handler<M> + Handler<Delivered<M>> {}
+
+/// An envelope: a message for an actor, with the reply channel to its sender.
+pub struct Delivered<M: RemoteMessage>(Option<Delivery<M>>);
+
+enum Delivery<M: RemoteMessage> {
+    Message(QueuedMessage<M>),
+    Control(Control),
+}
+
+/// A message whose handler has not started.
+struct QueuedMessage<M: RemoteMessage> {
+    message: M,
+    channel: ReplyChannel<M::Result>,
+    trace: Option<Trace>,
+    /// Takes a local request back to its sender.
+    return_tx: Option<oneshot::Sender<M>>,
+}
+
+impl<M: RemoteMessage> QueuedMessage<M> {
+    /// Reports that the handler will never start. The sender of a request may try the actor's successor.
+    fn abandon(self) {
+        if !self.channel.receipt().and_then(Receipt::status).is_some_and(HostedStatus::returns_requests) {
+            return;
+        }
+        if let Some(return_tx) = self.return_tx {
+            // The caller may have stopped waiting.
+            drop(return_tx.send(self.message));
+        }
+        if let ReplyChannel::Ask(reply) = self.channel {
+            reply.refuse(NoReply::NoActor);
+        }
+    }
+}
+
+impl<M: RemoteMessage> Drop for Delivered<M> {
+    fn drop(&mut self) {
+        if let Some(Delivery::Message(queued)) = self.0.take() {
+            queued.abandon();
+        }
+    }
+}
+
+/// An item of the node itself in an actor's mailbox.
+pub(crate) enum Control {
+    /// Holds a [batch](crate::flow::tells::TellBatch) until the actor has got past all earlier messages.
+    FlushMarker(Arc<dyn FlowControl>),
+    /// Is dropped once the handlers of all earlier messages have started.
+    Barrier(Box<dyn Send + Sync>),
+    Observe(EndObserver),
+}
+
+/// Where the outcome of a message goes. Dropping it reports that the message was not handled.
+pub(crate) enum ReplyChannel<R> {
+    /// The message has no answer.
+    Tell(Receipt),
+    /// The sender waits on this node.
+    LocalAsk(Receipt, oneshot::Sender<R>),
+    /// The sender waits on another node.
+    Ask(Reply),
+}
+
+impl<M: RemoteMessage> Message for Delivered<M> {
+    type Result = ();
+}
+
+impl<M: RemoteMessage> Delivered<M> {
+    pub(crate) fn new(message: M, channel: ReplyChannel<M::Result>, trace: Option<Trace>) -> Delivered<M> {
+        Delivered::returnable(message, channel, trace, None)
+    }
+
+    /// As [`new`](Delivered::new). If the actor returns the request, `return_tx` gets it before the channel closes.
+    pub(crate) fn returnable(
+        message: M,
+        channel: ReplyChannel<M::Result>,
+        trace: Option<Trace>,
+        return_tx: Option<oneshot::Sender<M>>,
+    ) -> Delivered<M> {
+        Delivered(Some(Delivery::Message(QueuedMessage { message, channel, trace, return_tx })))
+    }
+
+    pub(crate) fn control(control: Control) -> Delivered<M> {
+        Delivered(Some(Delivery::Control(control)))
+    }
+
+    /// Makes the actor handle the message. Only the generated [`Handler`] calls this.
+    #[doc(hidden)]
+    pub fn hand_to<A: Accepts<M>>(mut self, actor: &mut A, context: &mut Context<A>) {
+        let Some(delivery) = self.0.take() else { return };
+        match delivery {
+            Delivery::Message(queued) => {
+                run_handler(actor, context, queued);
+                yield_if_turn_is_over(context);
+            }
+            Delivery::Control(Control::FlushMarker(batch)) => drop(batch),
+            Delivery::Control(Control::Barrier(signal)) => drop(signal),
+            Delivery::Control(Control::Observe(observer)) => {
+                observer.status().actor_task.note_current();
+                observer.index_task();
+                let unhosted = wrap_future::<_, A>(observer.run());
+                context.spawn(actix::ActorFutureExt::map(unhosted, |must_stop, _, context: &mut Context<A>| {
+                    if must_stop {
+                        context.stop();
+                    }
+                }));
+            }
+        }
+    }
+}
+
+fn run_handler<A: Accepts<M>, M: RemoteMessage>(actor: &mut A, context: &mut Context<A>, queued: QueuedMessage<M>) {
+    let QueuedMessage { message, channel, trace, return_tx } = queued;
+    let status = channel.receipt().and_then(Receipt::status);
+    if status.is_some_and(|status| status.is_cut.load(Ordering::Acquire)) {
+        return QueuedMessage { message, channel, trace, return_tx }.abandon();
+    }
+    let span = trace.map(|trace| handler_span(&trace, status.map(|status| &*status.name), M::DEF.name));
+    let _entered = span.as_ref().map(Span::enter);
+    let sample = status.and_then(|status| status.stats.start());
+    let outcome = catch_unwind(AssertUnwindSafe(|| <A as Handler<M>>::handle(actor, message, context)));
+    let mut response = outcome.unwrap_or_else(|panic| {
+        if let Some(status) = status {
+            status.set_end_reason(EndReason::from_panic(&*panic));
+        }
+        resume_unwind(panic)
+    });
+    // These responses are the result itself, so no channel has to be allocated to learn when it is there.
+    let response_type = TypeId::of::<<A as Handler<M>>::Result>();
+    let is_result = response_type == TypeId::of::<M::Result>() || response_type == TypeId::of::<MessageResult<M>>();
+    match channel {
+        ReplyChannel::Tell(receipt) if is_result => {
+            response.handle(context, None);
+            receipt.handled(sample);
+        }
+        ReplyChannel::LocalAsk(receipt, result_tx) if is_result => {
+            receipt.handled(sample);
+            response.handle(context, Some(result_tx));
+        }
+        channel => {
+            if let Some(span) = &span {
+                instrument::<A, M::Result>(&mut response, span);
+            }
+            run_response::<A, M, _>(response, context, channel, sample, span.clone());
+        }
+    }
+}
+
+/// Runs a response that may be asynchronous, and passes its result on.
+fn run_response<A: Accepts<M>, M: RemoteMessage, R: MessageResponse<A, M> + 'static>(
+    mut response: R,
+    context: &mut Context<A>,
+    mut channel: ReplyChannel<M::Result>,
+    sample: Option<Sample>,
+    span: Option<Span>,
+) {
+    let Some((status, origin)) = channel.receipt().and_then(|receipt| receipt.status().zip(receipt.origin())) else {
+        return;
+    };
+    let actor = (status.node, status.id);
+    let running = RunningHandler::new(actor, origin, task::try_id());
+    if let Some(future) = take_future::<M::Result>(&mut response) {
+        channel.release_request();
+        return drop(actix::spawn(running.scope(async move { channel.complete(future.await, sample) })));
+    }
+    let is_scoped = scope_actor_future::<A, M::Result>(&mut response, running);
+    // A `Response` spawns its future, which this set catches.
+    let tasks = (&response as &dyn Any).is::<Response<M::Result>>().then(LocalSet::new);
+    let (result_tx, mut result_rx) = oneshot::channel();
+    let entered = tasks.as_ref().map(LocalSet::enter);
+    response.handle(context, Some(result_tx));
+    drop(entered);
+    match result_rx.try_recv() {
+        Ok(result) => channel.complete(result, sample),
+        Err(TryRecvError::Empty) => {
+            let private = (!is_scoped && tasks.is_none()).then(|| status.actor_task.add_handler(origin));
+            let is_running = tasks.map(|tasks| spawn_tasks(RunningHandler::new(actor, origin, None), tasks));
+            channel.release_request();
+            let handler = AsyncHandler { result_rx, channel: Some(channel), sample, _span: span, _private: private };
+            drop(actix::spawn(handler.wait().map(|()| drop(is_running))));
+        }
+        // A custom response has dropped the sender. That is a loss only for someone who waits for the answer.
+        Err(TryRecvError::Closed) => {
+            if let ReplyChannel::Tell(receipt) = channel {
+                receipt.handled(sample);
+            }
+        }
+    }
+}
+
+/// Runs the tasks of a `Response` as its handler until the result is dropped. Those that it has spawned may outlast it.
+fn spawn_tasks(handler: RunningHandler, mut tasks: LocalSet) -> oneshot::Sender<()> {
+    let (is_running, has_ended) = oneshot::channel();
+    drop(actix::spawn(async move {
+        if matches!(handler.scope(select(has_ended, &mut tasks)).await, Either::Left(_)) {
+            tasks.await;
+        }
+    }));
+    is_running
+}
+
+/// Makes a `ResponseActFuture` run as this handler. Returns false for other responses.
+fn scope_actor_future<A: Actor, R: 'static>(response: &mut dyn Any, handler: RunningHandler) -> bool {
+    let Some(slot) = response.downcast_mut::<ResponseActFuture<A, R>>() else { return false };
+    *slot = handler.scope_in_context(std::mem::replace(slot, Box::pin(wrap_future(std::future::pending()))));
+    true
+}
+
+/// Takes the future out of a `ResponseFuture`.
+fn take_future<R: 'static>(response: &mut dyn Any) -> Option<ResponseFuture<R>> {
+    Some(std::mem::replace(response.downcast_mut::<ResponseFuture<R>>()?, Box::pin(std::future::pending())))
+}
+
+/// Makes a response's future run inside the span. actix's other asynchronous responses keep their futures private.
+fn instrument<A: Actor, R: 'static>(response: &mut dyn Any, span: &Span) {
+    if let Some(slot) = response.downcast_mut::<ResponseFuture<R>>() {
+        let future = std::mem::replace(slot, Box::pin(std::future::pending()));
+        *slot = Box::pin(future.instrument(span.clone()));
+    } else if let Some(slot) = response.downcast_mut::<ResponseActFuture<A, R>>() {
+        let future = std::mem::replace(slot, Box::pin(wrap_future(std::future::pending())));
+        *slot = Box::pin(InstrumentedActorFuture { future, span: span.clone() });
+    }
+}
+
+impl<R: Serialize + DeserializeOwned> ReplyChannel<R> {
+    fn receipt(&self) -> Option<&Receipt> {
+        match self {
+            ReplyChannel::Tell(receipt) | ReplyChannel::LocalAsk(receipt, _) => Some(receipt),
+            ReplyChannel::Ask(reply) => reply.receipt(),
+        }
+    }
+
+    /// Takes a request out of its sender's bound when its asynchronous handler has started. Its caller waits for the answer
+    /// anyway, and the handler may wait for a later message. One from another node still counts in the number.
+    fn release_request(&mut self) {
+        match self {
+            ReplyChannel::LocalAsk(receipt, _) => receipt.release_permit(),
+            ReplyChannel::Ask(reply) => reply.receipt().into_iter().for_each(Receipt::started),
+            ReplyChannel::Tell(_) => {}
+        }
+    }
+
+    fn complete(self, result: R, sample: Option<Sample>) {
+        match self {
+            ReplyChannel::Tell(receipt) => receipt.handled(sample),
+            ReplyChannel::LocalAsk(receipt, result_tx) => {
+                receipt.handled(sample);
+                // The caller may have stopped waiting.
+                drop(result_tx.send(result));
+            }
+            ReplyChannel::Ask(reply) => reply.answer(&result, sample),
+        }
+    }
+}
+
+/// An asynchronous handler whose future has not ended.
+struct AsyncHandler<R: Serialize + DeserializeOwned> {
+    result_rx: oneshot::Receiver<R>,
+    /// `None` once the result is passed on.
+    channel: Option<ReplyChannel<R>>,
+    sample: Option<Sample>,
+    _span: Option<Span>,
+    _private: Option<PrivateHandler>,
+}
+
+impl<R: Serialize + DeserializeOwned> AsyncHandler<R> {
+    async fn wait(mut self) {
+        if let Ok(result) = (&mut self.result_rx).await {
+            self.complete(result);
+        }
+    }
+
+    fn complete(&mut self, result: R) {
+        if let Some(channel) = self.channel.take() {
+            channel.complete(result, self.sample.take());
+        }
+    }
+}
+
+impl<R: Serialize + DeserializeOwned> Drop for AsyncHandler<R> {
+    /// The actor's arbiter may stop between the end of the handler and the next poll of this task.
+    fn drop(&mut self) {
+        if let Ok(result) = self.result_rx.try_recv() {
+            self.complete(result);
+        }
+    }
+}

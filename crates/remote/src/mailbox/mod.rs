@@ -1,0 +1,15 @@
+//! A message on the actor's side: from its mailbox to the end of its handler.
+//!
+//! - `dispatch` decodes a message, and puts its envelope into the mailbox.
+//! - `delivery` runs the handler.
+//! - `receipt` returns the answer and the credit, or reports a loss.
+//! - `end_observer` reports the end of the actor itself.
+
+pub(crate) mod delivery;
+pub(crate) mod dispatch;
+pub(crate) mod end_observer;
+pub(crate) mod metrics;
+pub(crate) mod receipt;
+pub(crate) mod spans;
+pub(crate) mod status;
+pub(crate) mod turns;

@@ -1,0 +1,59 @@
+//! The state of a hosted actor that its messages carry to its thread.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use futures::task::AtomicWaker;
+use starling_core::ids::NodeId;
+
+use crate::deadlock::caller::ActorTask;
+use crate::mailbox::metrics::HandlerStats;
+use crate::protocol::end_reason::EndReason;
+use crate::protocol::wire::ActorId;
+
+/// The part of a hosted actor that its own thread writes. It does not keep the actor alive.
+#[derive(Default)]
+pub(crate) struct HostedStatus {
+    pub(crate) node: NodeId,
+    pub(crate) id: ActorId,
+    /// The name that the actor holds, or the name of its group.
+    pub(crate) name: Arc<str>,
+    /// True if the cluster has spawned the actor, and so may start a successor.
+    pub(crate) is_spawned: bool,
+    /// True if `lookup_or_start` has created the actor. Nobody else has its actix address, so it stops with its hosting.
+    pub(crate) is_on_demand: AtomicBool,
+    /// True once the time of a drain is over. No further handler starts.
+    pub(crate) is_cut: AtomicBool,
+    pub(crate) stats: HandlerStats,
+    /// True until the actor's observer is dropped.
+    pub(crate) is_observed: AtomicBool,
+    /// True once the `HostedActor` is dropped, which wakes the observer.
+    pub(crate) is_unhosted: AtomicBool,
+    pub(crate) observer_waker: AtomicWaker,
+    pub(crate) actor_task: ActorTask,
+    /// The number of running handlers whose messages no longer count in a window.
+    pub(crate) released: AtomicU64,
+    end_reason: OnceLock<EndReason>,
+}
+
+impl HostedStatus {
+    pub(crate) fn new(node: NodeId, name: &str, is_spawned: bool) -> HostedStatus {
+        let is_observed = AtomicBool::new(true);
+        HostedStatus { node, id: rand::random(), name: name.into(), is_spawned, is_observed, ..HostedStatus::default() }
+    }
+
+    /// Notes why the actor ends. Returns the first reason that was noted, which is the one that counts.
+    pub(crate) fn set_end_reason(&self, reason: EndReason) -> &EndReason {
+        self.end_reason.get_or_init(|| reason)
+    }
+
+    pub(crate) fn end_reason(&self) -> Option<&EndReason> {
+        self.end_reason.get()
+    }
+
+    /// Returns whether the requests whose handlers have not started go to the name's next holder.
+    pub(crate) fn returns_requests(&self) -> bool {
+        let has_panicked = matches!(self.end_reason.get(), Some(EndReason::Panicked { .. }));
+        self.is_spawned && has_panicked || self.is_cut.load(Ordering::Acquire)
+    }
+}
