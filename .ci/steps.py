@@ -155,7 +155,7 @@ OPTIONAL = [
             "docs/getting-started.md",
             "Cargo.toml",
             "starling/Cargo.toml",
-            "crates/cli/src/serve.rs",
+            "crates/cli/src/node/serve.rs",
             "examples",
             "integration-tests/first-hour",
         ),

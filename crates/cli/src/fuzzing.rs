@@ -4,9 +4,9 @@ use std::path::Path;
 
 use starling_testing::fuzzing::decoder;
 
-use crate::config::ConfigFile;
-use crate::parse::parse_addrs;
-use crate::scheduler_file::parse_content;
+use crate::cluster::scheduler_file::parse_content;
+use crate::config::file::ConfigFile;
+use crate::config::parse::parse_addrs;
 
 starling_testing::watch_allocations!();
 

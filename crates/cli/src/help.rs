@@ -2,10 +2,13 @@
 //!
 //! The doc comments that clap prints call the command `node`: in backticks, or at the start of an indented example.
 
-use clap::builder::StyledStr;
-use clap::{Arg, Command, CommandFactory};
+use std::ffi::OsString;
 
-use super::Cli;
+use clap::builder::StyledStr;
+use clap::{Arg, ArgMatches, Command, CommandFactory, FromArgMatches};
+use starling_runtime::command::command_name;
+
+use crate::arguments::Cli;
 
 /// The options of a node that come first, without a heading of their own.
 const EVERYDAY: [&str; 7] = ["role", "join", "threads", "memory-limit", "python", "name", "death-timeout"];
@@ -30,8 +33,18 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Monitoring", &["dashboard-address", "no-dashboard", "log-format", "otlp-endpoint", "record", "record-limit"]),
 ];
 
+/// Parses arguments, and also returns clap's raw matches.
+pub(crate) fn parse_args(
+    args: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+) -> Result<(Cli, ArgMatches), clap::Error> {
+    let mut command = command_named(command_name());
+    let matches = command.try_get_matches_from_mut(args)?;
+    let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
+    Ok((cli, matches))
+}
+
 /// The command with this name in its usage, its version and all help texts.
-pub(super) fn command_named(name: &'static str) -> Command {
+pub(crate) fn command_named(name: &'static str) -> Command {
     let command = group_options(Cli::command()).mut_subcommand("config", group_options);
     rename_in_command(command.name(name).bin_name(name), name)
 }

@@ -5,18 +5,19 @@ use std::time::Duration;
 use starling_actors::{Cluster, ConnectOptions};
 use starling_runtime::secret::SecretError;
 
-use super::connection::{ConnectionOptions, JoinTarget, secret};
-use super::parse::parse_addrs;
-use super::{CliError, scheduler_file};
+use crate::cluster::connection::{ConnectionOptions, JoinTarget, secret};
+use crate::cluster::scheduler_file;
+use crate::config::parse::parse_addrs;
+use crate::error::CliError;
 
 /// Connects to the cluster that the options or the configuration file name.
-pub(super) async fn connect(options: &ConnectionOptions) -> Result<Cluster, CliError> {
+pub(crate) async fn connect(options: &ConnectionOptions) -> Result<Cluster, CliError> {
     connect_as(options, None, None).await
 }
 
 /// Connects as [`connect`] does, and gives the client's job a name. `patience` replaces the time for which it
 /// looks for a lost scheduler.
-pub(super) async fn connect_as(
+pub(crate) async fn connect_as(
     options: &ConnectionOptions,
     name: Option<String>,
     patience: Option<Duration>,
@@ -27,7 +28,7 @@ pub(super) async fn connect_as(
 
 /// Resolves the cluster's addresses (at least one) and connection options from the command line and the configuration
 /// file. If a scheduler file is specified, waits up to `file_timeout` for it.
-pub(super) async fn resolve_connection(
+pub(crate) async fn resolve_connection(
     options: &ConnectionOptions,
     file_timeout: Duration,
 ) -> Result<(Vec<String>, ConnectOptions), CliError> {

@@ -10,40 +10,43 @@ use starling_runtime::secret::{
     ClusterSecret, MACHINE_PATH, SecretError, SecretSource, Ticket, TicketRole, in_environment,
 };
 
-use super::config::{ConfigError, ConfigFile};
-use super::ticket_text::{addresses, find_ticket, ticket_addresses};
-use super::{CliError, eprint_line, local_secret};
+use crate::cluster::local_secret;
+use crate::cluster::ticket_text::{addresses, find_ticket, ticket_addresses};
+use crate::config::file::ConfigFile;
+use crate::error::CliError;
+use crate::error::config::ConfigError;
+use crate::output::print::eprint_line;
 
 /// The options of every command that joins or queries a cluster.
 #[derive(Clone, Debug, Args)]
-pub(super) struct ConnectionOptions {
+pub(crate) struct ConnectionOptions {
     /// The address of any node of the cluster: 10.12.0.10:8786, a host name, or /ip4/10.12.0.10/tcp/8786. May be given
     /// several times; the first node that answers is used. A ticket from `node ticket` supplies both addresses and
     /// secret.
     #[arg(long, value_name = "ADDRESS")]
-    pub(super) join: Vec<String>,
+    pub(crate) join: Vec<String>,
 
     /// A file on a shared disk, instead of --join: a node with --role scheduler writes its addresses there, and other
     /// nodes and commands read them, waiting up to a minute for the file.
     #[arg(long, value_name = "FILE")]
-    pub(super) scheduler_file: Option<PathBuf>,
+    pub(crate) scheduler_file: Option<PathBuf>,
 
     /// The file that holds the cluster's secret, or a ticket.
     #[arg(long, value_name = "FILE")]
-    pub(super) secret_file: Option<PathBuf>,
+    pub(crate) secret_file: Option<PathBuf>,
 
     /// Run without a secret: anybody who can reach the port may run code on this node.
     #[arg(long, conflicts_with = "secret_file")]
-    pub(super) insecure: bool,
+    pub(crate) insecure: bool,
 
     /// A configuration file in TOML, which holds options under their names. Options on the command line override it.
     #[arg(long, value_name = "FILE")]
-    pub(super) config: Option<PathBuf>,
+    pub(crate) config: Option<PathBuf>,
 }
 
 /// How a node or command locates its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum JoinTarget<'a> {
+pub(crate) enum JoinTarget<'a> {
     /// The addresses of nodes, at least one.
     Addresses(Vec<String>),
     /// A file with the addresses of nodes.
@@ -52,7 +55,7 @@ pub(super) enum JoinTarget<'a> {
 
 /// What another command on this machine must be told, to be admitted as a node was.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Credentials {
+pub(crate) enum Credentials {
     /// Nothing, or nothing that may be shown.
     Default,
     Insecure,
@@ -62,7 +65,7 @@ pub(super) enum Credentials {
 /// Finds the cluster's secret, or creates one for the first node of a cluster. Returns `None` in insecure mode. The
 /// lookup order is: a ticket in `--join`, `--secret-file`, [the secret of a cluster hosted by a Python
 /// program](local_secret), `STARLING_SECRET`, the configuration file, the default files.
-pub(super) fn secret(
+pub(crate) fn secret(
     options: &ConnectionOptions,
     file: &ConfigFile,
     is_first_node: bool,
@@ -98,7 +101,7 @@ pub(super) fn secret(
 
 /// Finds the secret for a new cluster, or creates one in the user's default file and also returns its path. The
 /// system-wide secret is ignored, since anyone who can read it could then run code as this user.
-pub(super) fn find_or_create_secret(
+pub(crate) fn find_or_create_secret(
     secret_path: Option<&Path>,
     file: &ConfigFile,
 ) -> Result<(ClusterSecret, Option<PathBuf>), CliError> {
@@ -113,7 +116,7 @@ pub(super) fn find_or_create_secret(
 }
 
 /// True if these options have only a viewer ticket, which runs no tasks.
-pub(super) fn is_viewer(connect_options: &ConnectOptions) -> bool {
+pub(crate) fn is_viewer(connect_options: &ConnectOptions) -> bool {
     connect_options
         .secret
         .as_ref()
@@ -147,11 +150,11 @@ fn is_secret_given(secret_path: Option<&Path>) -> bool {
 impl ConnectionOptions {
     /// The addresses or ticket to join: from `--join`, or else from the configuration file. The file's are ignored if
     /// `--scheduler-file` is given, since that starts a different cluster.
-    pub(super) fn join_or<'a>(&'a self, file: &'a ConfigFile) -> &'a [String] {
+    pub(crate) fn join_or<'a>(&'a self, file: &'a ConfigFile) -> &'a [String] {
         if self.has_join_target() { &self.join } else { &file.join }
     }
 
-    pub(super) fn credentials(&self, file: &ConfigFile) -> Credentials {
+    pub(crate) fn credentials(&self, file: &ConfigFile) -> Credentials {
         let in_file = file.secret_file.as_ref().filter(|_| in_environment().is_none());
         // A pipe can be read only once.
         let path = self.secret_file.as_ref().or(in_file).filter(|path| path.is_file());
@@ -163,7 +166,7 @@ impl ConnectionOptions {
     }
 
     /// These options with an address, and with its credentials unless the command line has its own.
-    pub(super) fn joining(&self, address: String, credentials: &Credentials) -> ConnectionOptions {
+    pub(crate) fn joining(&self, address: String, credentials: &Credentials) -> ConnectionOptions {
         let mut options = ConnectionOptions { join: vec![address], ..self.clone() };
         match credentials {
             _ if self.insecure || self.secret_file.is_some() => {}
@@ -180,14 +183,14 @@ impl ConnectionOptions {
     }
 
     /// The configuration file of a client command. The system-wide file is used if nothing else specifies a cluster.
-    pub(super) fn config_file(&self) -> Result<ConfigFile, ConfigError> {
+    pub(crate) fn config_file(&self) -> Result<ConfigFile, ConfigError> {
         let load = if self.has_join_target() { ConfigFile::load } else { ConfigFile::load_or_system };
         load(self.config.as_deref())
     }
 
     /// How to locate the cluster, for every role but a scheduler. `None` if no option specifies one. A ticket used as
     /// the secret also specifies a cluster.
-    pub(super) fn join_target<'a>(&'a self, file: &'a ConfigFile) -> Result<Option<JoinTarget<'a>>, CliError> {
+    pub(crate) fn join_target<'a>(&'a self, file: &'a ConfigFile) -> Result<Option<JoinTarget<'a>>, CliError> {
         let scheduler_file = if self.has_join_target() { &self.scheduler_file } else { &file.scheduler_file };
         Ok(match (self.join_or(file), scheduler_file) {
             ([_, ..], Some(_)) if self.has_join_target() => return Err(CliError::ConflictingJoinTargets),
@@ -198,7 +201,7 @@ impl ConnectionOptions {
     }
 
     /// The ticket in `--join`, or else the ticket in the configuration's `join` unless a secret takes precedence.
-    pub(super) fn ticket_in_join(&self, file: &ConfigFile) -> Result<Option<Ticket>, CliError> {
+    pub(crate) fn ticket_in_join(&self, file: &ConfigFile) -> Result<Option<Ticket>, CliError> {
         match find_ticket(&self.join)? {
             Some(_) if self.insecure => Err(CliError::ConflictingCredentials("--insecure")),
             Some(_) if self.secret_file.is_some() => Err(CliError::ConflictingCredentials("--secret-file")),
@@ -261,7 +264,7 @@ mod tests {
     #[test]
     fn join_with_a_scheduler_file_is_a_usage_error() {
         let refused = options(&["10.12.0.10"], Some("here")).join_target(&ConfigFile::default()).unwrap_err();
-        assert_eq!(refused.exit_code(), super::super::USAGE);
+        assert_eq!(refused.exit_code(), crate::error::USAGE);
     }
 
     #[test]

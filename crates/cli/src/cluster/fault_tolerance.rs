@@ -2,16 +2,16 @@
 
 /// A node that votes on the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Voter {
-    pub(super) name: String,
+pub(crate) struct Voter {
+    pub(crate) name: String,
     /// True if the node answers.
-    pub(super) is_live: bool,
+    pub(crate) is_live: bool,
     /// True if the node stores its part of the log in a data directory, so that it keeps its vote over a restart.
-    pub(super) has_data: bool,
+    pub(crate) has_data: bool,
 }
 
 /// Describes the failures that a cluster of these voters and workers does not survive, in sentences without full stops.
-pub(super) fn cannot_survive(voters: &[Voter], workers: &[String]) -> Vec<String> {
+pub(crate) fn cannot_survive(voters: &[Voter], workers: &[String]) -> Vec<String> {
     let mut sentences = vec![describe_voter_risk(voters)];
     sentences.extend(describe_volatile_voters(voters));
     sentences.extend(describe_worker_risk(workers));

@@ -6,11 +6,11 @@ use starling_pyhost::companion::{Companion, JoinFailure};
 use starling_runtime::mesh::MeshError;
 use starling_runtime::secret::SecretError;
 
-use crate::CliError;
-use crate::ticket_text::redact_tickets;
+use crate::cluster::ticket_text::redact_tickets;
+use crate::error::CliError;
 
 /// The program raises the error as an exception, so it is not printed as well.
-pub(super) fn report(companion: &Companion, error: &CliError) {
+pub(crate) fn report(companion: &Companion, error: &CliError) {
     companion.refuse(code_of(error), &redact_tickets(&error.to_string()));
 }
 

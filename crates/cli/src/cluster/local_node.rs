@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 use starling_actors::Node;
 use starling_runtime::mesh::Multiaddr;
 
-use super::CliError;
-use super::connect::resolve_connection;
-use super::connection::{ConnectionOptions, Credentials};
-use super::local_secret::{create_private_dir, is_locked, private_dir};
-use super::status::query_first_node;
+use crate::cluster::connect::resolve_connection;
+use crate::cluster::connection::{ConnectionOptions, Credentials};
+use crate::cluster::local_secret::{create_private_dir, is_locked, private_dir};
+use crate::cluster::status::query_first_node;
+use crate::error::CliError;
 
 const EXTENSION: &str = "node";
 
@@ -44,13 +44,13 @@ impl Surroundings {
 }
 
 /// The file of a running node. It is removed on drop.
-pub(super) struct Announcement {
+pub(crate) struct Announcement {
     path: PathBuf,
     _locked: File,
 }
 
 impl Announcement {
-    pub(super) fn write(node: &Node, address: &Multiaddr, credentials: Credentials) -> io::Result<Announcement> {
+    pub(crate) fn write(node: &Node, address: &Multiaddr, credentials: Credentials) -> io::Result<Announcement> {
         let local_node = LocalNode {
             id: node.id().hex(),
             address: address.to_string(),
@@ -87,7 +87,7 @@ fn running_files() -> Vec<PathBuf> {
 
 /// The options as they are if they name a cluster, and otherwise with the address of the user's node on this machine.
 /// Several nodes count as one if they belong to the same cluster.
-pub(super) async fn or_local(options: &ConnectionOptions) -> Result<ConnectionOptions, CliError> {
+pub(crate) async fn or_local(options: &ConnectionOptions) -> Result<ConnectionOptions, CliError> {
     let file = options.config_file()?;
     if options.join_target(&file)?.is_some() {
         return Ok(options.clone());

@@ -21,7 +21,7 @@ use starling_runtime::whole_file;
 const LOCK_EXTENSION: &str = "lock";
 
 /// The files that publish a cluster's secret, one for each address. Empty after `unpublish`.
-pub(super) struct PublishedSecret(Mutex<Vec<PublishedFile>>);
+pub(crate) struct PublishedSecret(Mutex<Vec<PublishedFile>>);
 
 struct PublishedFile {
     path: PathBuf,
@@ -30,7 +30,7 @@ struct PublishedFile {
 }
 
 impl PublishedSecret {
-    pub(super) fn publish(secret: &ClusterSecret, addrs: &[Multiaddr]) -> io::Result<PublishedSecret> {
+    pub(crate) fn publish(secret: &ClusterSecret, addrs: &[Multiaddr]) -> io::Result<PublishedSecret> {
         create_private_dir()?;
         let lock = |path: &Path| -> io::Result<File> {
             let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
@@ -49,7 +49,7 @@ impl PublishedSecret {
     }
 
     /// Publishes each rotated secret of this mesh, until the future is dropped.
-    pub(super) async fn track_rotations(self: Arc<Self>, mesh: Mesh) {
+    pub(crate) async fn track_rotations(self: Arc<Self>, mesh: Mesh) {
         let mut report = mesh.access_report();
         loop {
             let old_authority = report.authority;
@@ -67,12 +67,12 @@ impl PublishedSecret {
         }
     }
 
-    pub(super) fn path(&self) -> Option<PathBuf> {
+    pub(crate) fn path(&self) -> Option<PathBuf> {
         self.files().first().map(|file| file.path.clone())
     }
 
     /// Removes the files. A leftover file loses its lock when this process exits.
-    pub(super) fn unpublish(&self) {
+    pub(crate) fn unpublish(&self) {
         for PublishedFile { path, .. } in self.files().drain(..) {
             for path in [path.with_added_extension("previous"), path.with_added_extension(LOCK_EXTENSION), path] {
                 drop(fs::remove_file(path));
@@ -86,24 +86,24 @@ impl PublishedSecret {
 }
 
 /// The secret of the running cluster at this address, if this user has published one.
-pub(super) fn find(addr: &str) -> Option<ClusterSecret> {
+pub(crate) fn find(addr: &str) -> Option<ClusterSecret> {
     private_dir().ok()?;
     let path = path_of(&parse_addr(&addr.replace("localhost", "127.0.0.1")).ok()?)?;
     (is_locked(&path) || is_locked(&path.with_added_extension(LOCK_EXTENSION)))
         .then(|| ClusterSecret::read(&path).ok())?
 }
 
-pub(super) fn is_locked(path: &Path) -> bool {
+pub(crate) fn is_locked(path: &Path) -> bool {
     File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
-pub(super) fn create_private_dir() -> io::Result<PathBuf> {
+pub(crate) fn create_private_dir() -> io::Result<PathBuf> {
     DirBuilder::new().recursive(true).mode(0o700).create(secrets_dir())?;
     private_dir()
 }
 
 /// The per-user directory, if it exists and nobody else can use it.
-pub(super) fn private_dir() -> io::Result<PathBuf> {
+pub(crate) fn private_dir() -> io::Result<PathBuf> {
     check_private(&secrets_dir()).map(|()| secrets_dir())
 }
 

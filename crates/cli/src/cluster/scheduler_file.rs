@@ -16,11 +16,12 @@ use starling_runtime::whole_file;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::client::join_failure;
-use super::{CliError, eprint_line};
+use crate::cluster::join_failure;
+use crate::error::CliError;
+use crate::output::print::eprint_line;
 
 /// The longest time that nodes and commands wait for the file.
-pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for the file's addresses to answer, before the file is reread. It grows with the total wait, since
 /// abandoned requests only add load to a scheduler that many nodes are joining.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,14 +41,14 @@ struct FileContent {
 
 /// The file of a running scheduler. It is removed on drop, unless another scheduler has replaced it.
 #[derive(Debug)]
-pub(super) struct SchedulerFileGuard {
+pub(crate) struct SchedulerFileGuard {
     path: PathBuf,
     text: String,
 }
 
 impl SchedulerFileGuard {
     /// Writes the addresses of a scheduler, where they replace those of an earlier one.
-    pub(super) fn write<'a>(
+    pub(crate) fn write<'a>(
         path: &Path,
         node: NodeId,
         addrs: impl IntoIterator<Item = &'a Multiaddr>,
@@ -72,13 +73,13 @@ impl Drop for SchedulerFileGuard {
 }
 
 /// One of these addresses as Dask writes it, `tcp://HOST:PORT`.
-pub(super) fn dask_address(addrs: Vec<&Multiaddr>) -> Option<String> {
+pub(crate) fn dask_address(addrs: Vec<&Multiaddr>) -> Option<String> {
     starling_pyhost::contact_address(&addrs.into_iter().cloned().collect::<Vec<_>>())
 }
 
 /// A file name component that identifies the cluster of this scheduler file, which need not exist yet. All paths to the
 /// same file give the same label.
-pub(super) fn cluster_label(path: &Path) -> String {
+pub(crate) fn cluster_label(path: &Path) -> String {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     // Writing replaces the file itself, so only symlinks among its parent directories are resolved.
     let resolved =
@@ -91,7 +92,7 @@ pub(super) fn cluster_label(path: &Path) -> String {
 }
 
 /// Waits until the file exists, or for this long.
-pub(super) async fn wait_until_written(path: &Path, time_limit: Duration) {
+pub(crate) async fn wait_until_written(path: &Path, time_limit: Duration) {
     let deadline = Instant::now() + time_limit;
     while !path.exists() && Instant::now() < deadline {
         sleep(RETRY_INTERVAL).await;
@@ -100,7 +101,7 @@ pub(super) async fn wait_until_written(path: &Path, time_limit: Duration) {
 
 /// Waits until a node answers at one of the file's addresses, and returns the addresses with that one first. Prints one
 /// message while waiting.
-pub(super) async fn find_cluster(
+pub(crate) async fn find_cluster(
     path: &Path,
     connect_options: &ConnectOptions,
     time_limit: Duration,
@@ -132,7 +133,7 @@ pub(super) async fn find_cluster(
 
 /// True if the file exists and names a connected node as its writer. Membership is not enough, since a killed scheduler
 /// remains a member for a while.
-pub(super) fn is_written_by_member(path: &Path, mesh: &Mesh) -> bool {
+pub(crate) fn is_written_by_member(path: &Path, mesh: &Mesh) -> bool {
     let content = read_text(path).ok().and_then(|text| serde_json::from_str::<FileContent>(&text).ok());
     let is_connected = |node: String| mesh.peers().iter().any(|peer| peer.hex() == node);
     content.is_some_and(|content| content.node.is_none_or(is_connected))
@@ -154,7 +155,7 @@ fn read_text(path: &Path) -> Result<String, String> {
 }
 
 /// Like [`read`], for the text of the file.
-pub(super) fn parse_content(text: &str) -> Result<Vec<String>, String> {
+pub(crate) fn parse_content(text: &str) -> Result<Vec<String>, String> {
     let content: FileContent =
         serde_json::from_str(text).map_err(|error| format!("it is not a scheduler file: {error}"))?;
     if content.addresses.is_empty() { Err("it has no addresses".to_owned()) } else { Ok(content.addresses) }

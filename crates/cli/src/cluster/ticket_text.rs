@@ -4,12 +4,12 @@ use std::ffi::OsString;
 
 use starling_runtime::secret::Ticket;
 
-use super::CliError;
+use crate::error::CliError;
 
 const SCHEME: &str = "starling://";
 
 /// The ticket among the values of `join`, if there is one.
-pub(super) fn find_ticket(join: &[String]) -> Result<Option<Ticket>, CliError> {
+pub(crate) fn find_ticket(join: &[String]) -> Result<Option<Ticket>, CliError> {
     let mut tickets = join.iter().filter(|text| Ticket::is_meant(text));
     match (tickets.next(), tickets.next()) {
         (_, Some(_)) => Err(CliError::ConflictingCredentials("another ticket")),
@@ -18,12 +18,12 @@ pub(super) fn find_ticket(join: &[String]) -> Result<Option<Ticket>, CliError> {
 }
 
 /// A ticket's addresses as values of `--join`.
-pub(super) fn ticket_addresses(ticket: &Ticket) -> Vec<String> {
+pub(crate) fn ticket_addresses(ticket: &Ticket) -> Vec<String> {
     ticket.addrs().iter().map(ToString::to_string).collect()
 }
 
 /// The values of `join`, with a ticket replaced by its addresses.
-pub(super) fn addresses(join: &[String]) -> Result<Vec<String>, CliError> {
+pub(crate) fn addresses(join: &[String]) -> Result<Vec<String>, CliError> {
     let ticket_addrs = find_ticket(join)?.as_ref().map(ticket_addresses).unwrap_or_default();
     Ok(join
         .iter()
@@ -32,7 +32,7 @@ pub(super) fn addresses(join: &[String]) -> Result<Vec<String>, CliError> {
 }
 
 /// Replaces the ticket of `--join` by its addresses, for a process that gets the ticket in its environment.
-pub(super) fn extract_ticket(args: impl IntoIterator<Item = OsString>) -> (Vec<OsString>, Option<Ticket>) {
+pub(crate) fn extract_ticket(args: impl IntoIterator<Item = OsString>) -> (Vec<OsString>, Option<Ticket>) {
     let (mut remaining, mut found) = (Vec::<OsString>::new(), None);
     for arg in args {
         let text = arg.to_string_lossy();
@@ -52,7 +52,7 @@ pub(super) fn extract_ticket(args: impl IntoIterator<Item = OsString>) -> (Vec<O
 }
 
 /// Redacts the credentials of tickets, including malformed ones.
-pub(super) fn redact_tickets(text: &str) -> String {
+pub(crate) fn redact_tickets(text: &str) -> String {
     let mut segments = text.split(SCHEME);
     let first = segments.next().unwrap_or_default().to_owned();
     segments.fold(first, |redacted, segment| {

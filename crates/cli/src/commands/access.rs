@@ -11,18 +11,22 @@ use starling_runtime::command::command_name;
 use starling_runtime::mesh::{DEFAULT_PORT, MeshError};
 use starling_runtime::secret::{ClusterSecret, Ticket, TicketError, TicketId, TicketRole};
 
-use super::connect::resolve_connection;
-use super::connection::{ConnectionOptions, secret};
-use super::parse::{parse_addrs, parse_duration};
-use super::table_format::sanitize;
-use super::{CliError, block_on, eprint_line, print, scheduler_file, units};
+use crate::cluster::connect::resolve_connection;
+use crate::cluster::connection::{ConnectionOptions, secret};
+use crate::cluster::scheduler_file;
+use crate::config::parse::{parse_addrs, parse_duration};
+use crate::error::CliError;
+use crate::output::print::{eprint_line, print};
+use crate::process::runtime::block_on;
+use crate::text::table_format::sanitize;
+use crate::text::units;
 
 const ISSUING: &str = "issuing a ticket";
 
 /// The options of `node ticket`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-pub(super) struct TicketOptions {
+pub(crate) struct TicketOptions {
     #[command(subcommand)]
     command: Option<TicketCommand>,
 
@@ -62,14 +66,14 @@ struct RevokeOptions {
 
 /// The subcommands of `node secret`.
 #[derive(Debug, Subcommand)]
-pub(super) enum SecretCommand {
+pub(crate) enum SecretCommand {
     /// Replace the secret of a running cluster. Connected nodes and clients stay connected; the old secret and all
     /// other tickets are rejected.
     Rotate(RotateOptions),
 }
 
 #[derive(Debug, Args)]
-pub(super) struct RotateOptions {
+pub(crate) struct RotateOptions {
     /// The file with the new secret, which is created if it is missing. The default is a generated secret.
     #[arg(long, value_name = "FILE")]
     new_secret_file: Option<PathBuf>,
@@ -83,7 +87,7 @@ pub(super) struct RotateOptions {
 }
 
 /// Runs `node ticket`.
-pub(super) fn ticket(options: &TicketOptions) -> Result<(), CliError> {
+pub(crate) fn ticket(options: &TicketOptions) -> Result<(), CliError> {
     if let Some(TicketCommand::Revoke(options)) = &options.command {
         return revoke(options);
     }
@@ -135,7 +139,7 @@ fn revoke(options: &RevokeOptions) -> Result<(), CliError> {
 }
 
 /// Runs `node secret`.
-pub(super) fn secret_command(SecretCommand::Rotate(options): &SecretCommand) -> Result<(), CliError> {
+pub(crate) fn secret_command(SecretCommand::Rotate(options): &SecretCommand) -> Result<(), CliError> {
     let mut rotate = starling_actors::RotateOptions::default().force(options.force);
     if let Some(path) = &options.new_secret_file {
         rotate = rotate.new_secret_file(path);

@@ -5,25 +5,27 @@ use serde::Serialize;
 use starling_actors::{ActorState, ActorStatus};
 use starling_core::directory::LISTED_MAX;
 
-use super::connect::connect;
-use super::connection::ConnectionOptions;
-use super::table_format::{Align, ListFormat, table};
-use super::{CliError, block_on, print_text};
+use crate::cluster::connect::connect;
+use crate::cluster::connection::ConnectionOptions;
+use crate::error::CliError;
+use crate::output::print::{eprint_line, print_text};
+use crate::process::runtime::block_on;
+use crate::text::table_format::{Align, ListFormat, table};
 
 /// The options of `node actors`.
 #[derive(Debug, Args)]
-pub(super) struct ActorsOptions {
+pub(crate) struct ActorsOptions {
     /// Print a table, or a JSON object per line.
     #[arg(long, value_enum, default_value_t)]
-    pub(super) output: ListFormat,
+    pub(crate) output: ListFormat,
 
     /// Start this actor, which was given up or whose state cannot be loaded, from the latest snapshot that is left. Later
     /// changes are lost. An actor that has been spawned in its place is given up in its turn.
     #[arg(long, value_name = "NAME")]
-    pub(super) restore: Option<String>,
+    pub(crate) restore: Option<String>,
 
     #[command(flatten)]
-    pub(super) connection: ConnectionOptions,
+    pub(crate) connection: ConnectionOptions,
 }
 
 /// An actor in the JSON output.
@@ -40,7 +42,7 @@ struct ActorJson<'a> {
 }
 
 /// Runs `node actors`.
-pub(super) fn actors(options: &ActorsOptions) -> Result<(), CliError> {
+pub(crate) fn actors(options: &ActorsOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect(&options.connection).await?;
         if let Some(name) = &options.restore {
@@ -53,9 +55,7 @@ pub(super) fn actors(options: &ActorsOptions) -> Result<(), CliError> {
         cluster.shutdown().await;
         let actors = actors?;
         if actors.len() >= LISTED_MAX {
-            super::eprint_line(format_args!(
-                "at most {LISTED_MAX} actors are listed: the spawned ones, and the first others"
-            ));
+            eprint_line(format_args!("at most {LISTED_MAX} actors are listed: the spawned ones, and the first others"));
         }
         print_text(&format_actors(&actors, options.output)?)
     })

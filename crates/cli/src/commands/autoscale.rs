@@ -17,11 +17,13 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::connect::connect_as;
-use super::connection::ConnectionOptions;
-use super::parse::parse_duration;
-use super::signals::StopSignals;
-use super::{CliError, block_on, eprint_line};
+use crate::cluster::connect::connect_as;
+use crate::cluster::connection::ConnectionOptions;
+use crate::config::parse::parse_duration;
+use crate::error::CliError;
+use crate::output::print::eprint_line;
+use crate::process::runtime::block_on;
+use crate::process::signals::StopSignals;
 
 /// The environment variable that passes the group's name to a command.
 const GROUP_ENV: &str = "STARLING_GROUP";
@@ -33,7 +35,7 @@ const DOWN_RETRY_DELAYS: [u64; 3] = [0, 2, 20];
 
 /// The options of `node autoscale`.
 #[derive(Debug, Args)]
-pub(super) struct AutoscaleOptions {
+pub(crate) struct AutoscaleOptions {
     /// The shell command that starts one group of workers, which must get --name "$STARLING_GROUP". It may return
     /// immediately, or run as long as the workers do.
     #[arg(long, value_name = "COMMAND")]
@@ -87,7 +89,7 @@ fn parse_prefix(text: &str) -> Result<String, String> {
 }
 
 /// Scales the cluster until a signal arrives. Workers that have joined keep running, and the next run adopts them.
-pub(super) fn autoscale(options: &AutoscaleOptions) -> Result<(), CliError> {
+pub(crate) fn autoscale(options: &AutoscaleOptions) -> Result<(), CliError> {
     if options.minimum > options.maximum {
         return Err(CliError::MinimumAboveMaximum);
     }

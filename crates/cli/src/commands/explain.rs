@@ -12,12 +12,15 @@ use starling_core::task_state::TaskState;
 use starling_link::{Hello, question};
 use starling_runtime::command::command_name;
 
-use super::connect::connect;
-use super::connection::ConnectionOptions;
-use super::local_node::or_local;
-use super::parse::{parse_job, parse_task};
-use super::resume_message::INTERNAL_PREFIX;
-use super::{CliError, block_on, print, units};
+use crate::cluster::connect::connect;
+use crate::cluster::connection::ConnectionOptions;
+use crate::cluster::local_node::or_local;
+use crate::config::parse::{parse_job, parse_task};
+use crate::error::CliError;
+use crate::node::resume_message::INTERNAL_PREFIX;
+use crate::output::print::print;
+use crate::process::runtime::block_on;
+use crate::text::units;
 
 /// The largest number of tasks under one heading, and the number from which they are chosen.
 const LISTED_MAX: usize = 5;
@@ -27,7 +30,7 @@ const CONCURRENT_REQUESTS_MAX: usize = 32;
 
 /// The options of `node explain`.
 #[derive(Debug, Args)]
-pub(super) struct ExplainOptions {
+pub(crate) struct ExplainOptions {
     /// A job's number as `node jobs` prints it, or a task's id as errors and logs print it: JOB.INDEX, such as
     /// 3141592653.17.
     #[arg(value_name = "JOB|TASK", value_parser = parse_subject)]
@@ -47,7 +50,7 @@ fn parse_subject(text: &str) -> Result<Subject, String> {
     if text.contains('.') { parse_task(text).map(Subject::Task) } else { parse_job(text).map(Subject::Job) }
 }
 
-pub(super) fn explain(options: &ExplainOptions) -> Result<(), CliError> {
+pub(crate) fn explain(options: &ExplainOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect(&or_local(&options.connection).await?).await?;
         let text = match options.subject {

@@ -13,46 +13,49 @@ use starling_runtime::task::{Call, ClientError, Future, Tasks};
 use starling_runtime::value::Value;
 use tokio::task::JoinSet;
 
-use super::connect::connect;
-use super::connection::ConnectionOptions;
-use super::local_node::or_local;
-use super::parse::parse_job;
-use super::table_format::{Align, ListFormat, table};
-use super::{CliError, block_on, print, print_text};
+use crate::cluster::connect::connect;
+use crate::cluster::connection::ConnectionOptions;
+use crate::cluster::local_node::or_local;
+use crate::config::parse::parse_job;
+use crate::error::CliError;
+use crate::output::print::{print, print_text};
+use crate::output::progress::track_results;
+use crate::process::runtime::block_on;
+use crate::text::table_format::{Align, ListFormat, table};
 
 /// The options of `node jobs`.
 #[derive(Debug, Args)]
-pub(super) struct JobsOptions {
+pub(crate) struct JobsOptions {
     /// Print a table, or one JSON object per line.
     #[arg(long, value_enum, default_value_t)]
-    pub(super) output: ListFormat,
+    pub(crate) output: ListFormat,
 
     #[command(flatten)]
-    pub(super) connection: ConnectionOptions,
+    pub(crate) connection: ConnectionOptions,
 }
 
 /// The options of `node result`.
 #[derive(Debug, Args)]
-pub(super) struct ResultOptions {
+pub(crate) struct ResultOptions {
     /// The job's number, as `node submit --detach` and `node jobs` print it.
     #[arg(value_name = "JOB", value_parser = parse_job)]
-    pub(super) job: JobId,
+    pub(crate) job: JobId,
 
     /// Wait until all results of the job are ready. Without this, an unfinished job is an error.
     #[arg(long)]
-    pub(super) wait: bool,
+    pub(crate) wait: bool,
 
     /// Print each result as JSON on its own line, or one JSON object with the job, its tasks and their results.
     #[arg(long, value_enum, default_value_t)]
-    pub(super) output: ResultOutput,
+    pub(crate) output: ResultOutput,
 
     #[command(flatten)]
-    pub(super) connection: ConnectionOptions,
+    pub(crate) connection: ConnectionOptions,
 }
 
 /// The format of `node result`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(super) enum ResultOutput {
+pub(crate) enum ResultOutput {
     /// One result per line.
     #[default]
     Lines,
@@ -62,7 +65,7 @@ pub(super) enum ResultOutput {
 
 /// The options of `node cancel`.
 #[derive(Debug, Args)]
-pub(super) struct CancelOptions {
+pub(crate) struct CancelOptions {
     /// The job's number, as `node jobs` prints it.
     #[arg(value_name = "JOB", value_parser = parse_job)]
     job: JobId,
@@ -73,17 +76,17 @@ pub(super) struct CancelOptions {
 
 /// The options of `node forget`.
 #[derive(Debug, Args)]
-pub(super) struct ForgetOptions {
+pub(crate) struct ForgetOptions {
     /// The job's number, as `node submit --detach` and `node jobs` print it. A job that still runs is cancelled.
     #[arg(value_name = "JOB", value_parser = parse_job)]
-    pub(super) job: JobId,
+    pub(crate) job: JobId,
 
     #[command(flatten)]
-    pub(super) connection: ConnectionOptions,
+    pub(crate) connection: ConnectionOptions,
 }
 
 /// The results of a detached job, or its progress.
-pub(super) enum JobResults {
+pub(crate) enum JobResults {
     /// There is no detached job with this id.
     NoJob,
     /// Some results are missing.
@@ -98,7 +101,7 @@ pub(super) enum JobResults {
 }
 
 /// The operations of a cluster that these commands use.
-pub(super) trait JobsClient {
+pub(crate) trait JobsClient {
     /// Submits the call as a detached job. Returns the job's id once the cluster has recorded the job.
     async fn detach(&self, call: Call<Value>) -> Result<JobId, CliError>;
     /// The cluster's jobs in order of their ids.
@@ -110,7 +113,7 @@ pub(super) trait JobsClient {
 }
 
 /// Runs `node jobs`.
-pub(super) fn jobs(options: &JobsOptions) -> Result<(), CliError> {
+pub(crate) fn jobs(options: &JobsOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect(&or_local(&options.connection).await?).await?;
         let formatted = format_jobs(&cluster, options.output).await;
@@ -120,7 +123,10 @@ pub(super) fn jobs(options: &JobsOptions) -> Result<(), CliError> {
 }
 
 /// Runs `node result`.
-pub(super) fn result(options: &ResultOptions) -> Result<(), CliError> {
+pub(crate) fn result(options: &ResultOptions) -> Result<(), CliError> {
+    if options.wait {
+        block_on(show_progress(options))?;
+    }
     block_on(async {
         let cluster = connect(&options.connection).await?;
         let formatted = format_results(&cluster, options.job, options.wait, options.output).await;
@@ -129,8 +135,19 @@ pub(super) fn result(options: &ResultOptions) -> Result<(), CliError> {
     })
 }
 
+/// Shows the number of finished results while `node result` waits.
+async fn show_progress(options: &ResultOptions) -> Result<(), CliError> {
+    let cluster = connect(&options.connection).await?;
+    // A job that does not exist is an error of the command itself.
+    if let Ok(futures) = cluster.detached::<Value>(options.job).await {
+        track_results(&futures).await;
+    }
+    cluster.shutdown().await;
+    Ok(())
+}
+
 /// Runs `node cancel`.
-pub(super) fn cancel(&CancelOptions { job, ref connection }: &CancelOptions) -> Result<(), CliError> {
+pub(crate) fn cancel(&CancelOptions { job, ref connection }: &CancelOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect(connection).await?;
         let cancelled = cluster.cancel_job(job).await;
@@ -146,7 +163,7 @@ pub(super) fn cancel(&CancelOptions { job, ref connection }: &CancelOptions) -> 
 }
 
 /// Runs `node forget`.
-pub(super) fn forget(options: &ForgetOptions) -> Result<(), CliError> {
+pub(crate) fn forget(options: &ForgetOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect(&options.connection).await?;
         let message = forget_job(&cluster, options.job).await;
@@ -304,7 +321,7 @@ async fn forget_job(cluster: &impl JobsClient, job: JobId) -> Result<String, Cli
 }
 
 /// Submits the call as a detached job. Returns the job's id for standard output, and a message for the user.
-pub(super) async fn detach(cluster: &impl JobsClient, call: Call<Value>) -> Result<(String, String), CliError> {
+pub(crate) async fn detach(cluster: &impl JobsClient, call: Call<Value>) -> Result<(String, String), CliError> {
     let job = cluster.detach(call).await?.0;
     let message =
         format!("job {job} continues without this client; its result: {} result {job} --wait", command_name());
@@ -321,7 +338,7 @@ mod tests {
 
     use clap::Parser;
 
-    use crate::FAILURE;
+    use crate::error::FAILURE;
 
     use super::*;
 
@@ -330,7 +347,7 @@ mod tests {
         2 * n
     }
 
-    const DOUBLED: &str = "starling_cli::jobs::tests::doubled";
+    const DOUBLED: &str = "starling_cli::commands::jobs::tests::doubled";
 
     /// A cluster with these jobs, of which job 7 is detached and has `done` of its 2 results.
     #[derive(Default)]

@@ -6,12 +6,13 @@ use clap::Args;
 use clap_complete::aot::{Shell, generate};
 use starling_runtime::command::command_name;
 
-use super::help::command_named;
-use super::{CliError, print_text};
+use super::BuildCommand;
+use crate::error::CliError;
+use crate::output::print::print_text;
 
 /// The options of `node completions`.
 #[derive(Debug, Args)]
-pub(super) struct CompletionsOptions {
+pub(crate) struct CompletionsOptions {
     /// The shell.
     #[arg(value_enum)]
     shell: Shell,
@@ -22,7 +23,7 @@ pub(super) struct CompletionsOptions {
 
 /// The options of `node man`.
 #[derive(Debug, Args)]
-pub(super) struct ManOptions {
+pub(crate) struct ManOptions {
     /// The directory for the pages. It is created if it does not exist.
     #[arg(value_name = "DIRECTORY")]
     directory: PathBuf,
@@ -50,18 +51,18 @@ impl NameOption {
 }
 
 /// Prints the completions for a shell.
-pub(super) fn completions(options: &CompletionsOptions) -> Result<(), CliError> {
-    print_text(&completions_of(options.shell, options.name.get()))
+pub(crate) fn completions(options: &CompletionsOptions, command_named: BuildCommand) -> Result<(), CliError> {
+    print_text(&completions_of(options.shell, options.name.get(), command_named))
 }
 
-fn completions_of(shell: Shell, name: &'static str) -> String {
+fn completions_of(shell: Shell, name: &'static str, command_named: BuildCommand) -> String {
     let mut text = Vec::new();
     generate(shell, &mut command_named(name), name, &mut text);
     String::from_utf8_lossy(&text).into_owned()
 }
 
 /// Writes a page for the command and one for each subcommand.
-pub(super) fn man(options: &ManOptions) -> Result<(), CliError> {
+pub(crate) fn man(options: &ManOptions, command_named: BuildCommand) -> Result<(), CliError> {
     let command = command_named(options.name.get());
     let written = std::fs::create_dir_all(&options.directory)
         .and_then(|()| clap_mangen::generate_to(command, &options.directory));
@@ -71,10 +72,11 @@ pub(super) fn man(options: &ManOptions) -> Result<(), CliError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::help::command_named;
 
     #[test]
     fn the_completions_of_bash_are_for_the_name_of_the_command() {
-        let text = completions_of(Shell::Bash, "starling");
+        let text = completions_of(Shell::Bash, "starling", command_named);
         assert!(text.contains("complete -F _starling"), "{text}");
     }
 
@@ -82,8 +84,11 @@ mod tests {
     fn each_subcommand_has_a_page() {
         let dir = tempfile::tempdir().unwrap();
         let directory = dir.path().join("man1");
-        man(&ManOptions { directory: directory.clone(), name: NameOption { name: Some("starling".to_owned()) } })
-            .unwrap();
+        man(
+            &ManOptions { directory: directory.clone(), name: NameOption { name: Some("starling".to_owned()) } },
+            command_named,
+        )
+        .unwrap();
         assert!(directory.join("starling-status.1").exists());
     }
 }

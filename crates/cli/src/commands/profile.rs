@@ -6,10 +6,12 @@ use std::path::PathBuf;
 use clap::Args;
 use starling_actors::{Cluster, Profile, ProfileStack};
 
-use super::connect::connect;
-use super::connection::ConnectionOptions;
-use super::table_format::{Align, sanitize, table};
-use super::{CliError, block_on, print, print_text};
+use crate::cluster::connect::connect;
+use crate::cluster::connection::ConnectionOptions;
+use crate::error::CliError;
+use crate::output::print::{print, print_text};
+use crate::process::runtime::block_on;
+use crate::text::table_format::{Align, sanitize, table};
 
 /// The maximum number of functions in the table.
 const FUNCTIONS_SHOWN: usize = 20;
@@ -18,7 +20,7 @@ const FRAMES_SHOWN: usize = 3;
 
 /// The options of `node profile`.
 #[derive(Debug, Args)]
-pub(super) struct ProfileOptions {
+pub(crate) struct ProfileOptions {
     /// The time to sample, at most 30 seconds.
     #[arg(long, value_name = "SECONDS", default_value_t = 5.0, value_parser = parse_seconds)]
     seconds: f32,
@@ -42,7 +44,7 @@ fn parse_seconds(text: &str) -> Result<f32, String> {
 }
 
 /// Runs `node profile`.
-pub(super) fn profile(options: &ProfileOptions) -> Result<(), CliError> {
+pub(crate) fn profile(options: &ProfileOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect(&options.connection).await?;
         let profile = take_profile(&cluster, options).await;

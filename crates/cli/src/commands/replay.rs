@@ -12,16 +12,16 @@ use starling_core::record::replay::Replay;
 use starling_core::record::{Ending, Header, ReadError, Reader};
 use starling_core::scheduler::TaskState;
 
-use super::CliError;
-use super::parse::parse_task;
-use super::terminal::EscapingWriter;
+use crate::config::parse::parse_task;
+use crate::error::CliError;
+use crate::text::terminal::EscapingWriter;
 
 /// The maximum number of workers, jobs and failures in each list. The others are counted.
 const LISTED_MAX: usize = 50;
 
 /// The options of `node replay`.
 #[derive(Debug, Args)]
-pub(super) struct ReplayOptions {
+pub(crate) struct ReplayOptions {
     /// The record, written by `node --record FILE`.
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -41,7 +41,7 @@ enum RecordEnd {
 }
 
 /// Runs `node replay`.
-pub(super) fn replay(options: &ReplayOptions) -> Result<(), CliError> {
+pub(crate) fn replay(options: &ReplayOptions) -> Result<(), CliError> {
     let record_error = |error| CliError::Record { file: options.file.clone(), error };
     let file = File::open(&options.file).map_err(|error| record_error(error.into()))?;
     let reader = Reader::open(BufReader::new(file)).map_err(record_error)?;

@@ -5,15 +5,18 @@ use starling_actors::{Cluster, MemberStatus};
 use starling_runtime::mesh::Role;
 use starling_runtime::task::ClientError;
 
-use super::connect::resolve_connection;
-use super::connection::ConnectionOptions;
-use super::parse::parse_addrs;
-use super::status::query_first_node;
-use super::{CliError, block_on, print, scheduler_file};
+use crate::cluster::connect::resolve_connection;
+use crate::cluster::connection::ConnectionOptions;
+use crate::cluster::scheduler_file;
+use crate::cluster::status::query_first_node;
+use crate::config::parse::parse_addrs;
+use crate::error::CliError;
+use crate::output::print::print;
+use crate::process::runtime::block_on;
 
 /// The options of `node retire`.
 #[derive(Debug, Args)]
-pub(super) struct RetireOptions {
+pub(crate) struct RetireOptions {
     /// The workers to remove, each by its name or by a prefix of its node's id. Naming all nodes ends the cluster.
     #[arg(value_name = "NODE", required = true)]
     workers: Vec<String>,
@@ -23,7 +26,7 @@ pub(super) struct RetireOptions {
 }
 
 /// Waits until the nodes have left.
-pub(super) fn retire(options: &RetireOptions) -> Result<(), CliError> {
+pub(crate) fn retire(options: &RetireOptions) -> Result<(), CliError> {
     block_on(async {
         let (addrs, connect_options) = resolve_connection(&options.connection, scheduler_file::WAIT_TIMEOUT).await?;
         let (join, names) = (parse_addrs(&addrs)?, options.workers.join(", "));

@@ -10,17 +10,20 @@ use starling_runtime::memory::SystemLimits;
 use starling_runtime::mesh::MeshLimits;
 use starling_runtime::secret::{ClusterSecret, in_environment};
 
-use super::config::ConfigFile;
-use super::connection::ConnectionOptions;
-use super::memory::MemoryOptions;
-use super::serve::NodeOptions;
-use super::table_format::{Align, ListFormat, table};
-use super::ticket_text::redact_tickets;
-use super::{CliError, print_text, units};
+use crate::cluster::connection::ConnectionOptions;
+use crate::cluster::ticket_text::redact_tickets;
+use crate::config::environment::env_override;
+use crate::config::file::ConfigFile;
+use crate::error::CliError;
+use crate::node::memory::MemoryOptions;
+use crate::node::serve::NodeOptions;
+use crate::output::print::print_text;
+use crate::text::table_format::{Align, ListFormat, table};
+use crate::text::units;
 
 /// The options of `node config`: those of a node, which it does not start.
 #[derive(Debug, Args)]
-pub(super) struct SettingsOptions {
+pub(crate) struct SettingsOptions {
     /// Print a table, or one JSON object per line.
     #[arg(long, value_enum, default_value_t)]
     output: ListFormat,
@@ -43,17 +46,8 @@ const OVERRIDDEN_OPTIONS: [(&str, &str); 9] = [
     ("insecure", "secret_file"),
 ];
 
-/// The options that an environment variable can give, too.
-const ENV_OVERRIDES: [(&str, &str); 1] = [("otlp-endpoint", "OTEL_EXPORTER_OTLP_ENDPOINT")];
-
 const DEFAULT_SOURCE: &str = "default";
 const ENVIRONMENT: &str = "environment";
-
-/// The environment variable for an option and its value, if it is set.
-pub(super) fn env_override(option: &str) -> Option<(&'static str, String)> {
-    let (_, name) = ENV_OVERRIDES.into_iter().find(|(with_variable, _)| *with_variable == option)?;
-    std::env::var(name).ok().filter(|value| !value.is_empty()).map(|value| (name, value))
-}
 
 /// An option's value, and where it comes from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -64,7 +58,7 @@ struct Setting {
 }
 
 /// Prints the settings that a node started with these arguments would have.
-pub(super) fn settings(options: &SettingsOptions, arg_matches: &ArgMatches) -> Result<(), CliError> {
+pub(crate) fn settings(options: &SettingsOptions, arg_matches: &ArgMatches) -> Result<(), CliError> {
     let explicit_path = arg_matches.get_one::<PathBuf>("config").cloned();
     let file = ConfigFile::load(explicit_path.as_deref())?;
     let path = explicit_path.or_else(user_config_path).filter(|path| path.exists());
@@ -210,8 +204,8 @@ fn secret(arg_matches: &ArgMatches, file: &ConfigFile) -> Setting {
 
 #[cfg(test)]
 mod tests {
-    use super::super::parse_args;
     use super::*;
+    use crate::help::parse_args;
 
     /// The value of an option and its source, for a node with these options and this configuration file.
     fn setting(args: &[&str], text: &str, option: &str) -> (String, String) {

@@ -8,17 +8,20 @@ use starling_actors::Cluster;
 use starling_runtime::task::Call;
 use starling_runtime::value::Value;
 
-use super::connect::connect_as;
-use super::connection::ConnectionOptions;
-use super::parse::parse_job_name;
-use super::{CliError, block_on, eprint_line, jobs, print};
+use crate::cluster::connect::connect_as;
+use crate::cluster::connection::ConnectionOptions;
+use crate::commands::jobs;
+use crate::config::parse::parse_job_name;
+use crate::error::CliError;
+use crate::output::print::{eprint_line, print};
+use crate::process::runtime::block_on;
 
 /// The timeout for the cluster's confirmation that a task is cancelled.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The options of `node submit`.
 #[derive(Debug, Args)]
-pub(super) struct SubmitOptions {
+pub(crate) struct SubmitOptions {
     /// The path of the task's function, such as my_crate::count, or a suffix of the path that no other task has.
     #[arg(value_name = "TASK")]
     task: String,
@@ -41,7 +44,7 @@ pub(super) struct SubmitOptions {
 }
 
 /// Runs `node submit`.
-pub(super) fn submit(options: &SubmitOptions) -> Result<(), CliError> {
+pub(crate) fn submit(options: &SubmitOptions) -> Result<(), CliError> {
     // Validate the arguments before connecting.
     let call = Call::from_json(&options.task, &options.args)?;
     block_on(async {
@@ -92,7 +95,8 @@ mod tests {
     use starling_runtime::task::ClientError;
     use tokio::sync::Notify;
 
-    use crate::{Cli, NodeCommand, USAGE};
+    use crate::arguments::{Cli, NodeCommand};
+    use crate::error::USAGE;
 
     use super::*;
 
@@ -140,9 +144,9 @@ mod tests {
     #[test]
     fn an_invalid_name_or_argument_is_a_usage_error_before_connecting() {
         for (args, message) in [
-            (["lenghts", "[]"], "did you mean starling_cli::submit::tests::lengths?"),
+            (["lenghts", "[]"], "did you mean starling_cli::commands::submit::tests::lengths?"),
             (["lengths", "[]"], "takes 2 arguments, not 0"),
-            (["lengths", r#"[["a"], -1]"#], "argument 2 of starling_cli::submit::tests::lengths("),
+            (["lengths", r#"[["a"], -1]"#], "argument 2 of starling_cli::commands::submit::tests::lengths("),
             (["lengths", "{}"], "are not a JSON array"),
         ] {
             let error = submit(&options(&args)).unwrap_err();
@@ -162,7 +166,7 @@ mod tests {
         match run(&cluster, call("[[], 0]"), pending()).await {
             Err(CliError::Client(error)) => {
                 let ClientError::Failed(failure) = *error else { panic!("not a failure: {error}") };
-                assert_eq!(failure.name, "starling_cli::submit::tests::lengths");
+                assert_eq!(failure.name, "starling_cli::commands::submit::tests::lengths");
                 let cause = FailureCause::Error { message: "times must be positive".to_owned(), sources: Vec::new() };
                 assert_eq!(failure.cause, cause);
             }

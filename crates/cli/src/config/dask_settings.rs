@@ -10,9 +10,9 @@ use serde::Deserialize;
 use starling_actors::{MeshOptions, NodeConfig};
 use starling_runtime::store::MemoryConfig;
 
-use super::config::ConfigError;
-use super::dask_command::python_command;
-use super::parse::parse_resources;
+use crate::config::parse::parse_resources;
+use crate::error::config::ConfigError;
+use crate::process::python::python_command;
 
 /// The environment variable in which Python passes the settings, as JSON.
 const VARIABLE: &str = "STARLING_DASK_SETTINGS";
@@ -26,7 +26,7 @@ print_settings()";
 /// The settings that the user has changed.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct DaskSettings {
+pub(crate) struct DaskSettings {
     memory: Option<MemoryFractions>,
     spill_directory: Option<PathBuf>,
     spill_limit: Option<u64>,
@@ -37,9 +37,9 @@ pub(super) struct DaskSettings {
     /// Only for `node scheduler`.
     idle_timeout_ms: Option<u64>,
     /// Only for the workers of a local cluster. Others get it as options.
-    pub(super) lifetime: Option<Lifetime>,
+    pub(crate) lifetime: Option<Lifetime>,
     /// The variables of Python processes, unless Python has started this node with them.
-    pub(super) environment: BTreeMap<String, String>,
+    pub(crate) environment: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize)]
@@ -53,15 +53,15 @@ struct MemoryFractions {
 
 /// The lifetime of a worker.
 #[derive(Clone, Copy, Debug, Deserialize)]
-pub(super) struct Lifetime {
-    pub(super) duration_ms: u64,
-    pub(super) stagger_ms: u64,
-    pub(super) restart: bool,
+pub(crate) struct Lifetime {
+    pub(crate) duration_ms: u64,
+    pub(crate) stagger_ms: u64,
+    pub(crate) restart: bool,
 }
 
 impl DaskSettings {
     /// The settings from the Python program that started this process, or else from the interpreter, if there is one.
-    pub(super) fn load(python: Option<&Path>) -> Result<DaskSettings, ConfigError> {
+    pub(crate) fn load(python: Option<&Path>) -> Result<DaskSettings, ConfigError> {
         let text =
             std::env::var(VARIABLE).ok().or_else(|| python.filter(|python| may_be_configured(python)).and_then(query));
         text.map_or_else(|| Ok(DaskSettings::default()), |text| DaskSettings::parse(&text))
@@ -75,7 +75,7 @@ impl DaskSettings {
     }
 
     /// This configuration with the settings in place of its values.
-    pub(super) fn node_config(&self, config: NodeConfig) -> NodeConfig {
+    pub(crate) fn node_config(&self, config: NodeConfig) -> NodeConfig {
         NodeConfig {
             memory: self.memory_config(config.memory),
             resources: self
@@ -90,7 +90,7 @@ impl DaskSettings {
     }
 
     /// Like [`node_config`](Self::node_config), for memory alone.
-    pub(super) fn memory_config(&self, mut config: MemoryConfig) -> MemoryConfig {
+    pub(crate) fn memory_config(&self, mut config: MemoryConfig) -> MemoryConfig {
         if let Some(MemoryFractions { target, spill, pause, terminate }) = self.memory {
             config = MemoryConfig { target, spill, pause, refuse: terminate.unwrap_or(f64::INFINITY), ..config };
         }
@@ -99,11 +99,11 @@ impl DaskSettings {
         config
     }
 
-    pub(super) fn mesh_options(&self) -> MeshOptions {
+    pub(crate) fn mesh_options(&self) -> MeshOptions {
         MeshOptions::default().work_stealing(self.work_stealing.unwrap_or(true))
     }
 
-    pub(super) fn idle_timeout(&self) -> Option<Duration> {
+    pub(crate) fn idle_timeout(&self) -> Option<Duration> {
         self.idle_timeout_ms.map(Duration::from_millis)
     }
 }

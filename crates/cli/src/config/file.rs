@@ -3,84 +3,67 @@
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
+use clap::ValueEnum;
 use serde::Deserialize;
 use starling_core::spec::Resources;
 use starling_runtime::secret::{Exposure, Ticket, exposure};
 
-use super::dask_settings::DaskSettings;
-use super::parse::{MemoryLimit, parse_memory_limit, parse_record_limit, parse_resources, parse_size};
-use super::serve::RoleOption;
+use crate::config::dask_settings::DaskSettings;
+use crate::config::parse::{MemoryLimit, parse_memory_limit, parse_record_limit, parse_resources, parse_size};
+use crate::error::config::ConfigError;
 
 /// The content of a configuration file. Each field has the meaning of the option of the same name.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
-pub(super) struct ConfigFile {
-    pub(super) role: Option<RoleOption>,
-    pub(super) join: Vec<String>,
-    pub(super) scheduler_file: Option<PathBuf>,
-    pub(super) listen: Vec<String>,
-    pub(super) no_listen: bool,
-    pub(super) peers_max: Option<NonZeroUsize>,
-    pub(super) secret_file: Option<PathBuf>,
+pub(crate) struct ConfigFile {
+    pub(crate) role: Option<RoleOption>,
+    pub(crate) join: Vec<String>,
+    pub(crate) scheduler_file: Option<PathBuf>,
+    pub(crate) listen: Vec<String>,
+    pub(crate) no_listen: bool,
+    pub(crate) peers_max: Option<NonZeroUsize>,
+    pub(crate) secret_file: Option<PathBuf>,
     /// The secret itself. If it is set, the file must be readable only by its owner.
-    pub(super) secret: Option<String>,
-    pub(super) insecure: bool,
-    pub(super) threads: Option<u32>,
-    pub(super) memory_limit: Option<String>,
-    pub(super) memory_target: Option<f64>,
-    pub(super) memory_spill: Option<f64>,
-    pub(super) memory_pause: Option<f64>,
-    pub(super) memory_refuse: Option<f64>,
-    pub(super) spill_directory: Option<PathBuf>,
-    pub(super) spill_limit: Option<String>,
-    pub(super) resources: Option<String>,
-    pub(super) devices: Option<String>,
-    pub(super) python: Option<PathBuf>,
-    pub(super) preload: Vec<String>,
-    pub(super) allowed_failures: Option<u32>,
-    pub(super) saturation_ms: Option<u64>,
-    pub(super) tasks_max: Option<u64>,
-    pub(super) record: Option<PathBuf>,
-    pub(super) data_dir: Option<PathBuf>,
-    pub(super) voters: Option<usize>,
-    pub(super) bootstrap_together: bool,
-    pub(super) record_limit: Option<String>,
-    pub(super) name: Option<String>,
-    pub(super) dashboard_address: Option<String>,
-    pub(super) no_dashboard: bool,
-    pub(super) otlp_endpoint: Option<String>,
+    pub(crate) secret: Option<String>,
+    pub(crate) insecure: bool,
+    pub(crate) threads: Option<u32>,
+    pub(crate) memory_limit: Option<String>,
+    pub(crate) memory_target: Option<f64>,
+    pub(crate) memory_spill: Option<f64>,
+    pub(crate) memory_pause: Option<f64>,
+    pub(crate) memory_refuse: Option<f64>,
+    pub(crate) spill_directory: Option<PathBuf>,
+    pub(crate) spill_limit: Option<String>,
+    pub(crate) resources: Option<String>,
+    pub(crate) devices: Option<String>,
+    pub(crate) python: Option<PathBuf>,
+    pub(crate) preload: Vec<String>,
+    pub(crate) allowed_failures: Option<u32>,
+    pub(crate) saturation_ms: Option<u64>,
+    pub(crate) tasks_max: Option<u64>,
+    pub(crate) record: Option<PathBuf>,
+    pub(crate) data_dir: Option<PathBuf>,
+    pub(crate) voters: Option<usize>,
+    pub(crate) bootstrap_together: bool,
+    pub(crate) record_limit: Option<String>,
+    pub(crate) name: Option<String>,
+    pub(crate) dashboard_address: Option<String>,
+    pub(crate) no_dashboard: bool,
+    pub(crate) otlp_endpoint: Option<String>,
     /// Not part of the file: the defaults below it, which a node loads when it starts.
     #[serde(skip)]
-    pub(super) dask: DaskSettings,
-}
-
-/// A configuration file that cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum ConfigError {
-    #[error("the configuration file {path} cannot be read: {source}")]
-    Read { path: PathBuf, source: std::io::Error },
-    /// The parser's full message is omitted: it quotes the offending line, which may contain the secret.
-    #[error("the configuration file {path} is wrong in line {line}: {message}")]
-    Parse { path: PathBuf, line: usize, message: String },
-    #[error(
-        "the configuration file {path} holds the secret or a ticket, and can be read by others: run `chmod 600 {path}`"
-    )]
-    Exposed { path: PathBuf },
-    #[error("{option} in the configuration file: {problem}")]
-    Value { option: &'static str, problem: String },
-    #[error("Dask's settings are not valid: {0}")]
-    DaskSettings(String),
+    pub(crate) dask: DaskSettings,
 }
 
 impl ConfigFile {
     /// Reads the specified file, or else the user's default file. If there is neither, the configuration is empty.
-    pub(super) fn load(explicit_path: Option<&Path>) -> Result<ConfigFile, ConfigError> {
+    pub(crate) fn load(explicit_path: Option<&Path>) -> Result<ConfigFile, ConfigError> {
         ConfigFile::load_or(explicit_path, default_path(), None)
     }
 
     /// Like [`load`](ConfigFile::load), but falls back to the system-wide file, which specifies the default cluster for
     /// this machine's users. For commands that need a cluster and were not given one.
-    pub(super) fn load_or_system(explicit_path: Option<&Path>) -> Result<ConfigFile, ConfigError> {
+    pub(crate) fn load_or_system(explicit_path: Option<&Path>) -> Result<ConfigFile, ConfigError> {
         ConfigFile::load_or(explicit_path, default_path(), Some(Path::new(SYSTEM_CONFIG_DIR)))
     }
 
@@ -122,7 +105,7 @@ impl ConfigFile {
     }
 
     /// Parses the text of the file at `path`.
-    pub(super) fn parse(text: &str, path: &Path) -> Result<ConfigFile, ConfigError> {
+    pub(crate) fn parse(text: &str, path: &Path) -> Result<ConfigFile, ConfigError> {
         toml::from_str(text).map_err(|error| {
             let prefix = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
             let line = prefix.matches('\n').count() + 1;
@@ -130,19 +113,19 @@ impl ConfigFile {
         })
     }
 
-    pub(super) fn memory_limit_bytes(&self) -> Result<Option<u64>, ConfigError> {
+    pub(crate) fn memory_limit_bytes(&self) -> Result<Option<u64>, ConfigError> {
         Ok(parse_field("memory-limit", self.memory_limit.as_deref(), parse_memory_limit)?.and_then(MemoryLimit::bytes))
     }
 
-    pub(super) fn spill_limit_bytes(&self) -> Result<Option<u64>, ConfigError> {
+    pub(crate) fn spill_limit_bytes(&self) -> Result<Option<u64>, ConfigError> {
         parse_field("spill-limit", self.spill_limit.as_deref(), parse_size)
     }
 
-    pub(super) fn resources(&self) -> Result<Option<Resources>, ConfigError> {
+    pub(crate) fn resources(&self) -> Result<Option<Resources>, ConfigError> {
         parse_field("resources", self.resources.as_deref(), parse_resources)
     }
 
-    pub(super) fn record_limit_bytes(&self) -> Result<Option<u64>, ConfigError> {
+    pub(crate) fn record_limit_bytes(&self) -> Result<Option<u64>, ConfigError> {
         parse_field("record-limit", self.record_limit.as_deref(), parse_record_limit)
     }
 }
@@ -165,6 +148,14 @@ fn default_path() -> Option<PathBuf> {
         .map(PathBuf::from)
         .or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".config")))?;
     Some(dir.join("starling").join("node.toml"))
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum RoleOption {
+    Scheduler,
+    Auto,
+    Worker,
 }
 
 #[cfg(test)]

@@ -11,14 +11,14 @@ use starling_runtime::command::command_name;
 use starling_runtime::mesh::{Multiaddr, parse_addr};
 use starling_runtime::store::MemoryConfig;
 
-use super::CliError;
+use crate::error::CliError;
 
-pub(super) fn parse_addrs(texts: &[impl AsRef<str>]) -> Result<Vec<Multiaddr>, CliError> {
+pub(crate) fn parse_addrs(texts: &[impl AsRef<str>]) -> Result<Vec<Multiaddr>, CliError> {
     Ok(texts.iter().map(|text| parse_addr(text.as_ref())).collect::<Result<Vec<_>, _>>()?)
 }
 
 /// Parses a number of bytes such as `512MiB`, `1.5GB`, `1000000` or `4e9`.
-pub(super) fn parse_size(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
     if let Some(nbytes) = parse_scientific(text).filter(|nbytes| (1.0..u64::MAX as f64).contains(nbytes)) {
         return Ok(nbytes as u64);
     }
@@ -34,7 +34,7 @@ pub(super) fn parse_size(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a duration such as `90`, `500ms`, `30min` or `1.5 h`. The default unit is the second.
-pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
     let (number, unit) = split_unit(text);
     // `humantime` parses only the unit, since it rejects numbers like `.5` and `0.001`. Its `M` means a month, which is
@@ -68,7 +68,7 @@ fn parse_scientific(text: &str) -> Option<f64> {
 
 /// The value of `--memory-limit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum MemoryLimit {
+pub(crate) enum MemoryLimit {
     /// The worker's share of the system's limit.
     Auto,
     /// 0 for no limit.
@@ -76,7 +76,7 @@ pub(super) enum MemoryLimit {
 }
 
 impl MemoryLimit {
-    pub(super) fn bytes(self) -> Option<u64> {
+    pub(crate) fn bytes(self) -> Option<u64> {
         match self {
             MemoryLimit::Auto => None,
             MemoryLimit::Bytes(nbytes) => Some(nbytes),
@@ -86,7 +86,7 @@ impl MemoryLimit {
 
 /// Parses a size as [`parse_size`] does, `auto`, or a fraction of the system's limit such as `0.2`. `none` means no
 /// limit, as 0 does.
-pub(super) fn parse_memory_limit(text: &str) -> Result<MemoryLimit, String> {
+pub(crate) fn parse_memory_limit(text: &str) -> Result<MemoryLimit, String> {
     let word = text.trim().to_ascii_lowercase();
     let fraction = word.parse::<f64>().ok().filter(|number| word.contains(['.', 'e']) && (0.0..=1.0).contains(number));
     Ok(match (word.as_str(), fraction) {
@@ -99,7 +99,7 @@ pub(super) fn parse_memory_limit(text: &str) -> Result<MemoryLimit, String> {
 
 /// Parses a number of workers for this many cores. As in Dask, -1 is one for each core, and `auto` is about the square
 /// root of more than 4 cores.
-pub(super) fn parse_nworkers(text: &str, cores: u32) -> Result<u32, String> {
+pub(crate) fn parse_nworkers(text: &str, cores: u32) -> Result<u32, String> {
     let count = match text.parse::<i64>() {
         _ if text == "auto" && cores <= 4 => Some(cores),
         _ if text == "auto" => (1..=cores).find(|count| cores.is_multiple_of(*count) && count * count >= cores),
@@ -110,7 +110,7 @@ pub(super) fn parse_nworkers(text: &str, cores: u32) -> Result<u32, String> {
 }
 
 /// Parses the size limit of a scheduler's record, as [`parse_size`] does.
-pub(super) fn parse_record_limit(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_record_limit(text: &str) -> Result<u64, String> {
     let limit = parse_size(text)?;
     if limit < RecordConfig::LIMIT_BYTES_MIN {
         return Err(format!("{text} is too small for a record: give at least {} bytes", RecordConfig::LIMIT_BYTES_MIN));
@@ -119,7 +119,7 @@ pub(super) fn parse_record_limit(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a worker's resources, such as `gpu=1,disk=0.5`.
-pub(super) fn parse_resources(text: &str) -> Result<Resources, String> {
+pub(crate) fn parse_resources(text: &str) -> Result<Resources, String> {
     let mut resources = Resources::new();
     for part in text.split(',') {
         let (name, amount) =
@@ -145,7 +145,7 @@ pub(super) fn parse_resources(text: &str) -> Result<Resources, String> {
 }
 
 /// Parses a task's id as errors and logs print it, such as `3141592653.17`.
-pub(super) fn parse_task(text: &str) -> Result<TaskId, String> {
+pub(crate) fn parse_task(text: &str) -> Result<TaskId, String> {
     let numbers = text.split_once('.').and_then(|(job, index)| Some((job.parse().ok()?, index.parse().ok()?)));
     let (job, index) = numbers.ok_or_else(|| {
         format!("{text} is not a task's id: write it as errors print it, JOB.INDEX, such as 3141592653.17")
@@ -154,7 +154,7 @@ pub(super) fn parse_task(text: &str) -> Result<TaskId, String> {
 }
 
 /// Parses a job's id as `node jobs` prints it.
-pub(super) fn parse_job(text: &str) -> Result<JobId, String> {
+pub(crate) fn parse_job(text: &str) -> Result<JobId, String> {
     let job = text
         .parse()
         .map_err(|_| format!("{text} is not a job's id: write the number that `{} jobs` prints", command_name()))?;
@@ -162,7 +162,7 @@ pub(super) fn parse_job(text: &str) -> Result<JobId, String> {
 }
 
 /// Parses a job's name, which has 1 to [`NAME_BYTES_MAX`] bytes.
-pub(super) fn parse_job_name(text: &str) -> Result<String, String> {
+pub(crate) fn parse_job_name(text: &str) -> Result<String, String> {
     if text.is_empty() || text.len() > NAME_BYTES_MAX {
         return Err(format!("a job's name has 1 to {NAME_BYTES_MAX} bytes, not {}", text.len()));
     }
@@ -170,7 +170,7 @@ pub(super) fn parse_job_name(text: &str) -> Result<String, String> {
 }
 
 /// Parses the nodes to copy a file to, such as `all`, `2` or `rack1-a,9f3c`.
-pub(super) fn parse_targets(text: &str) -> Result<Targets, String> {
+pub(crate) fn parse_targets(text: &str) -> Result<Targets, String> {
     if text == "all" {
         return Ok(Targets::All);
     }

@@ -1,11 +1,29 @@
-//! "Did you mean" suggestions for misspelled keys in the configuration file.
+//! The errors of the configuration, with suggestions for misspelled keys.
+
+use std::path::PathBuf;
 
 use starling_runtime::suggest::nearest;
 
-use super::config::ConfigError;
+/// A configuration file that cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConfigError {
+    #[error("the configuration file {path} cannot be read: {source}")]
+    Read { path: PathBuf, source: std::io::Error },
+    /// The parser's full message is omitted: it quotes the offending line, which may contain the secret.
+    #[error("the configuration file {path} is wrong in line {line}: {message}")]
+    Parse { path: PathBuf, line: usize, message: String },
+    #[error(
+        "the configuration file {path} holds the secret or a ticket, and can be read by others: run `chmod 600 {path}`"
+    )]
+    Exposed { path: PathBuf },
+    #[error("{option} in the configuration file: {problem}")]
+    Value { option: &'static str, problem: String },
+    #[error("Dask's settings are not valid: {0}")]
+    DaskSettings(String),
+}
 
 /// Formats a configuration error. An unknown key is followed by the closest known key, or else by all known keys.
-pub(super) fn describe_error(error: &ConfigError) -> String {
+pub(crate) fn describe_error(error: &ConfigError) -> String {
     let ConfigError::Parse { path, line, message } = error else { return error.to_string() };
     let Some((key, suggestion)) = find_misspelled_key(message) else { return error.to_string() };
     let path = path.display();
@@ -20,8 +38,8 @@ fn find_misspelled_key(message: &str) -> Option<(&str, &str)> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::config::ConfigFile;
     use super::*;
+    use crate::config::file::ConfigFile;
 
     fn error(text: &str) -> String {
         let dir = tempfile::tempdir().unwrap();

@@ -7,19 +7,19 @@ use starling_link::{printed_address, socket_addr};
 use starling_runtime::command::command_name;
 use starling_runtime::mesh::Multiaddr;
 
-use super::connection::Credentials;
-use super::ssh::shell::shell_quote;
+use crate::cluster::connection::Credentials;
+use crate::text::shell::shell_quote;
 
 /// The marker in the line that reports readiness.
-pub(super) const IS_READY: &str = " is ready";
+pub(crate) const IS_READY: &str = " is ready";
 
 /// The address of this node that is printed. `None` if it opens no port.
-pub(super) fn own_address(node: &Node) -> Option<Multiaddr> {
+pub(crate) fn own_address(node: &Node) -> Option<Multiaddr> {
     printed_address::choose(&node.listen_addrs(), &printed_address::default_route_ips()).cloned()
 }
 
 /// The readiness message.
-pub(super) fn ready_line(node: &Node, address: Option<&Multiaddr>) -> String {
+pub(crate) fn ready_line(node: &Node, address: Option<&Multiaddr>) -> String {
     let kind = match node.role() {
         NodeRole::Scheduler => "scheduler",
         NodeRole::Auto => "node",
@@ -39,7 +39,7 @@ pub(super) fn ready_line(node: &Node, address: Option<&Multiaddr>) -> String {
 }
 
 /// The lines that follow the readiness message of a node that may lead.
-pub(super) fn next_steps(role: NodeRole, address: &Multiaddr, credentials: &Credentials) -> Vec<String> {
+pub(crate) fn next_steps(role: NodeRole, address: &Multiaddr, credentials: &Credentials) -> Vec<String> {
     let Some(endpoint) = socket_addr(address).filter(|_| role.may_lead()) else { return Vec::new() };
     let (keyword, option) = match credentials {
         Credentials::Default => (String::new(), String::new()),

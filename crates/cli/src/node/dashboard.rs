@@ -1,31 +1,23 @@
-//! Starts a node's dashboard, and implements `node dashboard`, which prints its URL.
+//! Starts a node's dashboard.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::time::Duration;
 
 use clap::Args;
-use starling_actors::{Cluster, Node, NodeConfig, NodeStatus};
-use starling_link::printed_address::{dashboard_host, url_host};
-use starling_link::{DashboardAddress, Hello, question};
+use starling_actors::{Node, NodeConfig, NodeStatus};
+use starling_link::printed_address::url_host;
 use starling_observe::{Dashboard, DashboardConfig, PORT_DEFAULT};
 use starling_runtime::mesh::{Multiaddr, Protocol};
 use starling_runtime::secret::ClusterSecret;
-use tokio::time::timeout;
 
-use super::config::{ConfigError, ConfigFile};
-use super::connect::resolve_connection;
-use super::connection::ConnectionOptions;
-use super::local_node::or_local;
-use super::parse::parse_addrs;
-use super::status::{StatusView, has_leader};
-use super::{CliError, block_on, eprint_line, print, scheduler_file};
-
-/// The longest wait for gossip about the leader.
-const GOSSIP_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::cluster::status::StatusView;
+use crate::config::file::ConfigFile;
+use crate::error::CliError;
+use crate::error::config::ConfigError;
+use crate::output::print::eprint_line;
 
 /// The options of a node's dashboard.
 #[derive(Debug, Args)]
-pub(super) struct DashboardOptions {
+pub(crate) struct DashboardOptions {
     /// The address of the dashboard: 8787, or 10.12.0.10:8787. The default is port 8787 where the node listens. If the
     /// port is in use, the next free one is taken.
     #[arg(long, value_name = "ADDRESS", value_parser = parse_address)]
@@ -34,17 +26,6 @@ pub(super) struct DashboardOptions {
     /// Serve no dashboard.
     #[arg(long, conflicts_with = "dashboard_address")]
     no_dashboard: bool,
-}
-
-/// The options of `node dashboard`.
-#[derive(Debug, Args)]
-pub(super) struct LinkOptions {
-    /// The port for the URL, if it is not the one on which the dashboard listens.
-    #[arg(long)]
-    port: Option<u16>,
-
-    #[command(flatten)]
-    connection: ConnectionOptions,
 }
 
 /// A dashboard address, in which the IP and the port are both optional.
@@ -69,7 +50,7 @@ fn parse_address(text: &str) -> Result<PartialAddress, String> {
 }
 
 /// The resolved dashboard configuration of a node.
-pub(super) struct DashboardPlan {
+pub(crate) struct DashboardPlan {
     /// `None` for no dashboard.
     listen: Option<SocketAddr>,
     secret: Option<ClusterSecret>,
@@ -77,14 +58,14 @@ pub(super) struct DashboardPlan {
 
 impl DashboardOptions {
     /// The options for a dashboard at this address, or for none.
-    pub(super) fn at(address: Option<&str>) -> Result<DashboardOptions, CliError> {
+    pub(crate) fn at(address: Option<&str>) -> Result<DashboardOptions, CliError> {
         let invalid = |problem| ConfigError::Value { option: "dashboard-address", problem };
         let dashboard_address = address.map(parse_address).transpose().map_err(invalid)?;
         Ok(DashboardOptions { dashboard_address, no_dashboard: address.is_none() })
     }
 
     /// Resolves the dashboard configuration. A node that opens no port gets a dashboard only on explicit request.
-    pub(super) fn plan(&self, file: &ConfigFile, node: &NodeConfig) -> Result<DashboardPlan, CliError> {
+    pub(crate) fn plan(&self, file: &ConfigFile, node: &NodeConfig) -> Result<DashboardPlan, CliError> {
         let invalid = |problem| ConfigError::Value { option: "dashboard-address", problem };
         let in_file = file.dashboard_address.as_deref().map(parse_address).transpose().map_err(invalid)?;
         let requested = self.dashboard_address.or(in_file);
@@ -100,7 +81,7 @@ impl DashboardOptions {
 impl DashboardPlan {
     /// Starts a dashboard that always requires the token, without printing its address. If all ports near the requested
     /// one are in use, any free port is used.
-    pub(super) async fn start_private(self, node: &Node) -> Option<Dashboard> {
+    pub(crate) async fn start_private(self, node: &Node) -> Option<Dashboard> {
         let listen = self.listen?;
         let start_at = |listen| Dashboard::start_private(node.handle(), self.config(listen));
         let started = match start_at(listen).await {
@@ -117,7 +98,7 @@ impl DashboardPlan {
 
     /// Starts the dashboard of a node that may lead, and prints its address. If it cannot be started, the node runs
     /// without it.
-    pub(super) async fn start(self, node: &Node) -> Option<Dashboard> {
+    pub(crate) async fn start(self, node: &Node) -> Option<Dashboard> {
         let listen = self.listen.filter(|_| node.role().may_lead())?;
         match Dashboard::start(node.handle(), self.config(listen)).await {
             Ok(dashboard) => {
@@ -132,40 +113,6 @@ impl DashboardPlan {
             }
         }
     }
-}
-
-/// Prints the URL of the leader's dashboard, including the access token.
-pub(super) fn link(options: &LinkOptions) -> Result<(), CliError> {
-    block_on(async {
-        let connection = or_local(&options.connection).await?;
-        let (addrs, connect_options) = resolve_connection(&connection, scheduler_file::WAIT_TIMEOUT).await?;
-        if !has_leader(&addrs, &connect_options).await? {
-            return Err(CliError::NoLeader);
-        }
-        let cluster = Cluster::connect_any(&parse_addrs(&addrs)?, connect_options).await?;
-        let url = find_url(&cluster, options.port).await;
-        cluster.shutdown().await;
-        print(format_args!("{}", url.ok_or(CliError::NoDashboard)?))
-    })
-}
-
-/// The URL of the leader's dashboard, or else of any other. For a ticket, the token expires with that.
-async fn find_url(cluster: &Cluster, port: Option<u16>) -> Option<String> {
-    let mesh = cluster.mesh();
-    let of_leader = async {
-        let leader = cluster.leader()?;
-        let member = timeout(GOSSIP_TIMEOUT, mesh.met(|member| member.node == leader)).await.ok()?;
-        let address: Option<DashboardAddress> = question::ask(mesh, leader, &Hello::Dashboard).await.ok()?;
-        Some((member, address?))
-    };
-    let (member, DashboardAddress { addr, token }) = match of_leader.await {
-        Some(found) => found,
-        None => DashboardAddress::find(mesh).await?,
-    };
-    let host = dashboard_host(mesh, &member, addr.ip(), mesh.join_address_of(member.node)).await;
-    let host = if host == Ipv4Addr::LOCALHOST.to_string() { "localhost" } else { &host };
-    let token = token.map(|token| format!("#token={token}")).unwrap_or_default();
-    Some(format!("http://{host}:{}/{token}", port.unwrap_or(addr.port())))
 }
 
 fn ip_of(addr: &Multiaddr) -> Option<IpAddr> {

@@ -5,11 +5,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs};
 use starling_link::socket_addr;
 use starling_runtime::mesh::{Multiaddr, Protocol};
 
-use super::launch::interface::interface_ips;
+use crate::node::launch::interface::interface_ips;
 
 /// All of this machine's IPv4 addresses. Those of IPv6 come too only where they are needed, since they are often public
 /// and have no firewall: if the node joins through IPv6, or the machine has no IPv4 address but loopback.
-pub(super) fn addrs(port: u16, join: &[Multiaddr]) -> Vec<Multiaddr> {
+pub(crate) fn addrs(port: u16, join: &[Multiaddr]) -> Vec<Multiaddr> {
     let ips: Vec<IpAddr> = interface_ips().unwrap_or_default().into_iter().map(|(_, ip)| ip).collect();
     let wildcard = |ip: IpAddr| Multiaddr::from(ip).with(Protocol::Tcp(port));
     // The test for a free IPv6 port covers IPv4 too, so it must come first.

@@ -9,43 +9,22 @@ use clap::Args;
 use starling_core::allocation::{GPU, declare_devices};
 use starling_core::spec::{Amount, Resources};
 
-/// The maximum number of devices.
-const DEVICES_MAX: usize = 256;
+use crate::error::devices::{DEVICES_MAX, DeviceError};
+
 /// The maximum length of a device's id, in bytes.
 const ID_BYTES_MAX: usize = 128;
 
 /// The options that declare a worker's devices.
 #[derive(Debug, Args)]
-pub(super) struct DeviceOptions {
+pub(crate) struct DeviceOptions {
     /// The GPUs of this worker: indices or UUIDs separated by commas, or `auto` for all that are visible. A task that
     /// requests the resource GPU then sees only its own.
     #[arg(long, value_name = "ID,...")]
-    pub(super) devices: Option<String>,
+    pub(crate) devices: Option<String>,
 
     /// Use only the share of the devices that falls to worker INDEX of COUNT, counted from 0.
     #[arg(long, value_name = "INDEX/COUNT", value_parser = parse_share, hide = true)]
     device_share: Option<(usize, usize)>,
-}
-
-/// Devices that cannot be declared.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum DeviceError {
-    #[error("{0:?} is not a device: give `auto`, or indices or UUIDs separated by commas, such as 0,1")]
-    InvalidId(String),
-    #[error("the device {0} is given twice: give it once")]
-    Duplicate(String),
-    #[error("there are more than {DEVICES_MAX} devices")]
-    TooMany,
-    #[error("the device {id} is not among those that {variable} grants, which are [{grant}]: use these, or `auto`")]
-    NotGranted { id: String, variable: &'static str, grant: String },
-    #[error("{0} grants no device: request GPUs from the batch system, or declare no devices")]
-    EmptyGrant(&'static str),
-    #[error("no NVIDIA or AMD GPU is accessible on this machine: give the ids of the devices, or declare none")]
-    NotFound,
-    #[error(
-        "the resource {0} conflicts with the devices, which provide {GPU}: leave it out, and request {GPU} in tasks"
-    )]
-    ConflictingResource(String),
 }
 
 /// The devices that the environment makes visible.
@@ -57,7 +36,7 @@ struct Grant {
 
 impl DeviceOptions {
     /// The ids of the declared devices. `default` is the value in the configuration file.
-    pub(super) fn resolve(&self, default: Option<&str>) -> Result<Vec<String>, DeviceError> {
+    pub(crate) fn resolve(&self, default: Option<&str>) -> Result<Vec<String>, DeviceError> {
         let Some(text) = self.devices.as_deref().or(default) else { return Ok(Vec::new()) };
         let ids = resolve(text, Grant::read(|name| std::env::var(name).ok()), || find_devices(Path::new("/")))?;
         Ok(match self.device_share {
@@ -68,7 +47,7 @@ impl DeviceOptions {
 }
 
 /// Adds devices to a worker's resources.
-pub(super) fn declare(resources: &mut Resources, ids: &[String]) -> Result<(), DeviceError> {
+pub(crate) fn declare(resources: &mut Resources, ids: &[String]) -> Result<(), DeviceError> {
     // A task that requests `gpu` would be counted, but see no device.
     let conflicts = |(name, amount): &(&String, &Amount)| {
         name.eq_ignore_ascii_case(GPU) && (*name != GPU || **amount != Amount::whole(ids.len() as u64))
@@ -81,7 +60,7 @@ pub(super) fn declare(resources: &mut Resources, ids: &[String]) -> Result<(), D
 }
 
 /// Divides devices among this many workers. Without a number, each device gets a worker. No share is empty.
-pub(super) fn divide(ids: &[String], workers: usize) -> VecDeque<Vec<String>> {
+pub(crate) fn divide(ids: &[String], workers: usize) -> VecDeque<Vec<String>> {
     let count = if workers == 0 { ids.len() } else { workers.min(ids.len()) };
     (0..count).map(|index| share(ids, index, count).to_vec()).collect()
 }

@@ -7,14 +7,14 @@ use clap::Args;
 use starling_runtime::memory::{Limit, SystemLimits};
 use starling_runtime::store::MemoryConfig;
 
-use super::CliError;
-use super::config::ConfigFile;
-use super::parse::{MemoryLimit, parse_memory_limit, parse_size};
-use super::units;
+use crate::config::file::ConfigFile;
+use crate::config::parse::{MemoryLimit, parse_memory_limit, parse_size};
+use crate::error::CliError;
+use crate::text::units;
 
 /// The options for a worker's memory. The four thresholds are those of Dask, `distributed.worker.memory.*`.
 #[derive(Clone, Debug, Default, PartialEq, Args)]
-pub(super) struct MemoryOptions {
+pub(crate) struct MemoryOptions {
     /// The memory that the worker may use, such as 4GiB, 4e9, or 0.5 for half of the system's limit; 0 or none for no
     /// limit, and auto for the default. Outputs that do not fit go to disk.
     /// The default is the least of the machine's memory, the cgroup's limit and what ulimit allows; a worker
@@ -54,8 +54,8 @@ pub(super) struct MemoryOptions {
 }
 
 /// A worker's memory settings, and where its limit comes from.
-pub(super) struct WorkerMemory {
-    pub(super) config: MemoryConfig,
+pub(crate) struct WorkerMemory {
+    pub(crate) config: MemoryConfig,
     /// The system's limit, if no limit was given or a larger one was.
     system: Option<Limit>,
 }
@@ -82,7 +82,7 @@ impl fmt::Display for WorkerMemory {
 impl MemoryOptions {
     /// The memory settings of a worker with `nthreads` threads: these options, with gaps filled from the configuration
     /// file. `system` sets the limit if neither does.
-    pub(super) fn memory(
+    pub(crate) fn memory(
         &self,
         file: &ConfigFile,
         nthreads: u32,

@@ -2,18 +2,18 @@
 
 use clap::Args;
 
-use super::CliError;
-use super::config::ConfigFile;
+use crate::config::file::ConfigFile;
+use crate::error::CliError;
 
 #[derive(Debug, Args)]
-pub(super) struct TraceOptions {}
+pub(crate) struct TraceOptions {}
 
-pub(super) struct TracePlan;
+pub(crate) struct TracePlan;
 
-pub(super) struct TraceExport;
+pub(crate) struct TraceExport;
 
 impl TraceOptions {
-    pub(super) fn plan(&self, file: &ConfigFile) -> Result<TracePlan, CliError> {
+    pub(crate) fn plan(&self, file: &ConfigFile) -> Result<TracePlan, CliError> {
         // Accepted and ignored, so that one configuration file works for builds with and without traces.
         let _ = &file.otlp_endpoint;
         Ok(TracePlan)
@@ -21,11 +21,11 @@ impl TraceOptions {
 }
 
 impl TracePlan {
-    pub(super) fn start(self, _: &str) -> TraceExport {
+    pub(crate) fn start(self, _: &str) -> TraceExport {
         TraceExport
     }
 }
 
 impl TraceExport {
-    pub(super) async fn finish(self) {}
+    pub(crate) async fn finish(self) {}
 }

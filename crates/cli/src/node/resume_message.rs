@@ -8,10 +8,10 @@ use starling_core::wire::KeptName;
 /// The maximum number of names of each kind in the message.
 const NAMES_MAX: usize = 3;
 /// The prefix of the names that the Python package uses internally.
-pub(super) const INTERNAL_PREFIX: &str = "starling.";
+pub(crate) const INTERNAL_PREFIX: &str = "starling.";
 
 /// Describes what was restored.
-pub(super) fn message(directory: &Path, ledger: &LedgerState) -> String {
+pub(crate) fn message(directory: &Path, ledger: &LedgerState) -> String {
     let state = &ledger.coordination;
     let data_sets = ledger.kept.keys().filter_map(|name| match name {
         KeptName::DataSet(name) => Some(name.clone()),

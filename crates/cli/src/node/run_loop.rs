@@ -13,34 +13,36 @@ use starling_runtime::secret::ClusterSecret;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::connection::Credentials;
-use super::dashboard::DashboardPlan;
-use super::dask_command::wait_for_end;
-use super::launch::ports::{PortRange, start_node};
-use super::local_node::Announcement;
-use super::parse::parse_addrs;
-use super::scheduler_file::{self, SchedulerFileGuard, dask_address, find_cluster};
-use super::service_manager::ServiceManager;
-use super::signals::{StopSignal, StopSignals, force_stop_hint, forces_stop};
-use super::ssh::touch_cached_copy;
-use super::status::StatusView;
-use super::watchdog::StdinWatchdog;
-use super::{CliError, banner, default_listen, eprint_line, resume_message};
+use crate::cluster::connection::Credentials;
+use crate::cluster::local_node::Announcement;
+use crate::cluster::scheduler_file::{self, SchedulerFileGuard, dask_address, find_cluster};
+use crate::cluster::status::StatusView;
+use crate::config::parse::parse_addrs;
+use crate::error::CliError;
+use crate::node::dashboard::DashboardPlan;
+use crate::node::dask_lifecycle::wait_for_end;
+use crate::node::launch::ports::{PortRange, start_node};
+use crate::node::service_manager::ServiceManager;
+use crate::node::watchdog::StdinWatchdog;
+use crate::node::{banner, default_listen, resume_message};
+use crate::output::print::eprint_line;
+use crate::process::cached_copy::touch_cached_copy;
+use crate::process::signals::{StopSignal, StopSignals, force_stop_hint, forces_stop};
 
 /// How long a stopping worker waits for the scheduler to move its outputs and retire it.
-pub(super) const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time between two checks for a leader.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The prefix of the line that reports a listen address. `node ssh` parses it.
-pub(super) const LISTENING: &str = "listening on ";
+pub(crate) const LISTENING: &str = "listening on ";
 /// The message printed when a node's lifetime expires, even if it has not joined yet.
 const LIFETIME_EXPIRED: &str = "the lifetime of this node is over";
 
 /// Whether a node writes or reads the scheduler file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum SchedulerFileUse {
+pub(crate) enum SchedulerFileUse {
     /// The node writes its addresses there.
     Write(PathBuf),
     /// The node joins by the addresses there.
@@ -48,7 +50,7 @@ pub(super) enum SchedulerFileUse {
 }
 
 impl SchedulerFileUse {
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         let (SchedulerFileUse::Write(path) | SchedulerFileUse::Join(path)) = self;
         path
     }
@@ -56,27 +58,27 @@ impl SchedulerFileUse {
 
 /// The timeouts after which a node exits.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct TimeLimits {
+pub(crate) struct TimeLimits {
     /// The timeout for joining a cluster that has a leader.
-    pub(super) death_timeout: Option<Duration>,
-    pub(super) lifetime: Option<Duration>,
+    pub(crate) death_timeout: Option<Duration>,
+    pub(crate) lifetime: Option<Duration>,
     /// How long the running node tolerates having no leader.
-    pub(super) scheduler_timeout: Option<Duration>,
+    pub(crate) scheduler_timeout: Option<Duration>,
 }
 
 /// How a node starts and ends.
 #[derive(Clone, Debug)]
-pub(super) struct RunOptions {
+pub(crate) struct RunOptions {
     /// True if the node exits when it loses its standard input.
-    pub(super) is_attached: bool,
+    pub(crate) is_attached: bool,
     /// True for a node of `node scheduler` or `node worker`, which ends with its cluster.
-    pub(super) is_dask_command: bool,
+    pub(crate) is_dask_command: bool,
     /// The time without tasks after which such a cluster ends.
-    pub(super) idle_timeout: Option<Duration>,
-    pub(super) ports: Option<PortRange>,
+    pub(crate) idle_timeout: Option<Duration>,
+    pub(crate) ports: Option<PortRange>,
     /// True if no option says where the node listens.
-    pub(super) has_default_listen: bool,
-    pub(super) credentials: Credentials,
+    pub(crate) has_default_listen: bool,
+    pub(crate) credentials: Credentials,
 }
 
 /// The event that triggers a node's shutdown.
@@ -97,7 +99,7 @@ enum ShutdownTrigger {
 
 /// Why a node exited without an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum ExitReason {
+pub(crate) enum ExitReason {
     /// Its lifetime expired, and no stop was requested. Holds its last secret, if it ever started.
     LifetimeExpired(Option<ClusterSecret>),
     /// A stop was requested, or the node was no longer needed.
@@ -105,7 +107,7 @@ pub(super) enum ExitReason {
 }
 
 /// Runs a node until it stops, is interrupted, reaches a time limit, or ends as `run` says.
-pub(super) async fn serve_until_stopped(
+pub(crate) async fn serve_until_stopped(
     config: NodeConfig,
     mesh: MeshOptions,
     scheduler_file: Option<SchedulerFileUse>,
@@ -404,7 +406,7 @@ async fn leave(node: Node, manager: &ServiceManager, mut signal_rx: watch::Recei
 }
 
 /// The addresses to advertise: those that another machine can dial, or all if there are none.
-pub(super) fn advertised_addrs(addrs: &[Multiaddr]) -> Vec<&Multiaddr> {
+pub(crate) fn advertised_addrs(addrs: &[Multiaddr]) -> Vec<&Multiaddr> {
     let is_link_local =
         |addr: &Multiaddr| matches!(addr.iter().next(), Some(Protocol::Ip6(ip)) if ip.is_unicast_link_local());
     let external: Vec<&Multiaddr> = addrs.iter().filter(|addr| !is_loopback(addr) && !is_link_local(addr)).collect();

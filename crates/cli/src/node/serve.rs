@@ -4,31 +4,34 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use starling_actors::{DataDir, NodeConfig, NodeRole, RecordConfig, is_loopback};
 use starling_core::spec::Resources;
 use starling_pyhost::{Interpreter, PythonPoolGuard};
 use starling_runtime::memory::SystemLimits;
 use starling_runtime::mesh::{DEFAULT_PORT, Multiaddr, Protocol};
 
-use super::config::ConfigFile;
-use super::connection::{ConnectionOptions, JoinTarget, secret};
-use super::dashboard::DashboardOptions;
-use super::dask_command::wait_for_secret;
-use super::dask_settings::DaskSettings;
-use super::devices::{self, DeviceOptions};
-use super::launch::ports::PortRange;
-use super::memory::MemoryOptions;
-use super::parse::{parse_addrs, parse_record_limit, parse_resources};
-use super::run_loop::{ExitReason, RunOptions, SchedulerFileUse, TimeLimits, serve_until_stopped};
-use super::scheduler_file::cluster_label;
-use super::ticket_text::addresses;
-use super::traces::TraceOptions;
-use super::{CliError, block_on, default_listen, eprint_line};
+use crate::cluster::connection::{ConnectionOptions, JoinTarget, secret};
+use crate::cluster::scheduler_file::cluster_label;
+use crate::cluster::ticket_text::addresses;
+use crate::config::dask_settings::DaskSettings;
+use crate::config::file::{ConfigFile, RoleOption};
+use crate::config::parse::{parse_addrs, parse_record_limit, parse_resources};
+use crate::error::CliError;
+use crate::node::dashboard::DashboardOptions;
+use crate::node::dask_lifecycle::wait_for_secret;
+use crate::node::default_listen;
+use crate::node::devices::{self, DeviceOptions};
+use crate::node::launch::ports::PortRange;
+use crate::node::memory::MemoryOptions;
+use crate::node::run_loop::{ExitReason, RunOptions, SchedulerFileUse, TimeLimits, serve_until_stopped};
+use crate::node::traces::TraceOptions;
+use crate::output::print::eprint_line;
+use crate::process::runtime::block_on;
 
 /// The options of a node.
 #[derive(Debug, Args)]
-pub(super) struct NodeOptions {
+pub(crate) struct NodeOptions {
     /// The node's role: `scheduler` only schedules, and is preferred as leader; `worker` only runs tasks; `auto` runs
     /// tasks, and schedules if it is elected. The default is auto, or worker in a cluster that has a node of the role
     /// scheduler. A node that has a vote keeps it.
@@ -141,16 +144,8 @@ pub(super) struct NodeOptions {
     traces: TraceOptions,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum RoleOption {
-    Scheduler,
-    Auto,
-    Worker,
-}
-
 /// Runs a node with these options until it stops, is interrupted, or has reached one of its time limits.
-pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<ExitReason, CliError> {
+pub(crate) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<ExitReason, CliError> {
     if let Err(error) = starling_runtime::os::output::survive_closing() {
         eprint_line(format_args!("warning: tasks that print will fail once this node's output is closed: {error}"));
     }
@@ -430,8 +425,9 @@ mod tests {
     use starling_runtime::mesh::parse_addr;
     use starling_runtime::store::MemoryConfig;
 
-    use super::super::{Cli, USAGE};
     use super::*;
+    use crate::arguments::Cli;
+    use crate::error::USAGE;
 
     fn options<'a>(args: impl IntoIterator<Item = &'a str>) -> NodeOptions {
         Cli::try_parse_from(args).unwrap().node

@@ -20,13 +20,13 @@ const EXTEND: &str = "EXTEND_TIMEOUT_USEC=30000000";
 
 /// The manager that has started this process, if there is one.
 #[derive(Debug)]
-pub(super) struct ServiceManager {
+pub(crate) struct ServiceManager {
     socket: Option<(UnixDatagram, SocketAddr)>,
 }
 
 impl ServiceManager {
     /// The manager that the environment names.
-    pub(super) fn of_process() -> ServiceManager {
+    pub(crate) fn of_process() -> ServiceManager {
         let Some(name) = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()) else {
             return ServiceManager { socket: None };
         };
@@ -49,17 +49,17 @@ impl ServiceManager {
     }
 
     /// Notifies the manager that the node is ready. `status` is human-readable.
-    pub(super) fn notify_ready(&self, status: &str) {
+    pub(crate) fn notify_ready(&self, status: &str) {
         self.notify(&format!("READY=1\nSTATUS={}", status.replace('\n', " ")));
     }
 
     /// Notifies the manager that the node is stopping.
-    pub(super) fn notify_stopping(&self) {
+    pub(crate) fn notify_stopping(&self) {
         self.notify("STOPPING=1");
     }
 
     /// Awaits `work`, extending the manager's timeout until it completes.
-    pub(super) async fn extend<T>(&self, work: impl Future<Output = T>) -> T {
+    pub(crate) async fn extend<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         loop {
             self.notify(EXTEND);

@@ -10,7 +10,7 @@ use rustix::mm::{Advice, madvise};
 
 /// Unmaps all pages of this program's file that the process has not changed.
 #[allow(unsafe_code)]
-pub(super) fn release() {
+pub(crate) fn release() {
     let Ok(program) = std::env::current_exe() else { return };
     let Some(Ok(smaps)) = starling_runtime::os::proc::own_smaps().map(std::io::read_to_string) else { return };
     for range in unchanged_mappings(&smaps, &program.to_string_lossy()) {

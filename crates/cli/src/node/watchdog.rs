@@ -15,7 +15,7 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(60);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A watchdog on a node's standard input.
-pub(super) struct StdinWatchdog {
+pub(crate) struct StdinWatchdog {
     /// Receives a message for each read. `None` if the watchdog is disabled.
     keep_alives: Option<mpsc::Receiver<()>>,
     /// Dropped when the node has left.
@@ -25,7 +25,7 @@ pub(super) struct StdinWatchdog {
 impl StdinWatchdog {
     /// Watches standard input if `is_enabled`. The process then exits after the input closes, by force if necessary: a
     /// node can block on writing its log if no one reads it any more.
-    pub(super) fn new(is_enabled: bool) -> StdinWatchdog {
+    pub(crate) fn new(is_enabled: bool) -> StdinWatchdog {
         if !is_enabled {
             return StdinWatchdog { keep_alives: None, node_alive: Arc::default() };
         }
@@ -62,7 +62,7 @@ impl StdinWatchdog {
     }
 
     /// Waits until the input closes or times out.
-    pub(super) async fn expired(&mut self) {
+    pub(crate) async fn expired(&mut self) {
         match &mut self.keep_alives {
             Some(keep_alives) => while let Ok(Some(())) = timeout(KEEP_ALIVE_TIMEOUT, keep_alives.recv()).await {},
             None => std::future::pending().await,

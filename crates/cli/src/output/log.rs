@@ -13,8 +13,8 @@ use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
-use super::progress::{SuspendingStderr, suspend_bar};
-use super::terminal::{EscapingWriter, escape_controls};
+use super::active_bar::{SuspendingStderr, suspend_bar};
+use crate::text::terminal::{EscapingWriter, escape_controls};
 
 /// The environment variable that selects the log format: `text` (the default) or `json`.
 const FORMAT_ENV: &str = "STARLING_LOG_FORMAT";
@@ -24,7 +24,7 @@ static FORMAT: OnceLock<LogFormat> = OnceLock::new();
 
 /// The format of the log and of the command's messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum LogFormat {
+pub(crate) enum LogFormat {
     Text,
     Json,
 }
@@ -36,6 +36,8 @@ impl LogFormat {
     }
 }
 
+/// The target of the command's own messages in a JSON log.
+const USER_MESSAGES_TARGET: &str = "starling_cli::log";
 /// Enables the command's own messages in a JSON log, regardless of `STARLING_LOG`. As text they are always printed.
 const USER_MESSAGES_DIRECTIVE: &str = "starling_cli::log=info";
 
@@ -59,16 +61,40 @@ const TARGET_ALIASES: [(&str, &str); 8] = [
     ("starling::cli", "starling_cli"),
 ];
 
-/// Repeats each filter directive for its target's [`TARGET_ALIASES`]. The copies come first, so that an explicit
-/// directive for an alias overrides them.
+/// The log targets of released programs, with the modules that now have their events.
+const MOVED_TARGETS: [(&str, &str); 14] = [
+    ("starling_cli::client", "starling_cli::commands::client"),
+    ("starling_cli::connection", "starling_cli::cluster::connection"),
+    ("starling_cli::local_secret", "starling_cli::cluster::local_secret"),
+    ("starling_cli::service_manager", "starling_cli::node::service_manager"),
+    ("starling_cli::sql", "starling_cli::commands::sql"),
+    ("starling_cli::traces", "starling_cli::node::traces"),
+    ("starling_remote::group", "starling_remote::addresses::group"),
+    ("starling_remote::message", "starling_remote::mailbox::dispatch"),
+    ("starling_remote::peer", "starling_remote::links::peer"),
+    ("starling_remote::route", "starling_remote::addresses::route"),
+    ("starling_remote::serve", "starling_remote::actors::serve"),
+    ("starling_remote::spawned", "starling_remote::actors::spawned"),
+    ("starling_remote::spawned", "starling_remote::hosting::snapshots"),
+    ("starling_remote::table", "starling_remote::hosting::table"),
+];
+
+/// Repeats each filter directive for its target's [`TARGET_ALIASES`] and [`MOVED_TARGETS`].
 fn expand_aliases(filter: &str) -> String {
+    add_aliases(&add_aliases(filter, &TARGET_ALIASES), &MOVED_TARGETS)
+}
+
+/// The copies of the directives come first, so that an explicit directive for an alias overrides them.
+fn add_aliases(filter: &str, aliases: &[(&str, &str)]) -> String {
     let mut directives = Vec::new();
     for directive in filter.split(',') {
         let (target, level) = directive.split_at(directive.find('=').unwrap_or(directive.len()));
-        for (path, alias) in TARGET_ALIASES {
+        for (path, alias) in aliases {
             if let Some(module) = target.strip_prefix(path) {
                 directives.push(format!("{alias}{module}{level}"));
-            } else if path.split_once("::").is_some_and(|(crate_name, _)| crate_name == target) {
+            } else if path.split_once("::").is_some_and(|(crate_name, _)| crate_name == target)
+                && !alias.starts_with(&format!("{target}::"))
+            {
                 directives.push(format!("{alias}{level}"));
             }
         }
@@ -79,7 +105,7 @@ fn expand_aliases(filter: &str) -> String {
 
 /// Initializes logging to standard error, in the `requested` format or the environment's. `STARLING_LOG` sets the
 /// filter, with the syntax of `RUST_LOG`.
-pub(super) fn init(default: &str, requested: Option<LogFormat>) {
+pub(crate) fn init(default: &str, requested: Option<LogFormat>) {
     if let Some(format) = requested {
         // A program that runs several commands keeps the first format, just as it keeps the first subscriber.
         let _ = FORMAT.set(format);
@@ -155,7 +181,7 @@ fn is_json() -> bool {
 }
 
 /// Prints a user-facing message, as text or as a JSON log event.
-pub(super) fn print_message(text: std::fmt::Arguments<'_>) {
+pub(crate) fn print_message(text: std::fmt::Arguments<'_>) {
     let message = text.to_string();
     let (severity, text) = split_level(&message);
     if !is_json() {
@@ -167,9 +193,9 @@ pub(super) fn print_message(text: std::fmt::Arguments<'_>) {
         return;
     }
     match severity {
-        MessageLevel::Error => tracing::error!("{text}"),
-        MessageLevel::Warning => tracing::warn!("{text}"),
-        MessageLevel::Info => tracing::info!("{text}"),
+        MessageLevel::Error => tracing::error!(target: USER_MESSAGES_TARGET, "{text}"),
+        MessageLevel::Warning => tracing::warn!(target: USER_MESSAGES_TARGET, "{text}"),
+        MessageLevel::Info => tracing::info!(target: USER_MESSAGES_TARGET, "{text}"),
     }
 }
 
@@ -206,6 +232,12 @@ mod tests {
         assert!(expand_aliases("starling::cli::serve=debug").starts_with("starling_cli::serve=debug,"));
         let parsed = EnvFilter::try_new(filter).unwrap().to_string();
         assert!(parsed.contains("starling_link=off") && !parsed.contains("starling_link=debug"), "{parsed}");
+    }
+
+    #[test]
+    fn a_directive_follows_a_module_that_has_moved() {
+        assert!(expand_aliases("starling::cli::sql::shell=off").starts_with("starling_cli::commands::sql::shell=off,"));
+        assert_eq!(expand_aliases("starling_remote=debug"), "starling_remote=debug");
     }
 
     #[test]

@@ -1,20 +1,18 @@
 //! Progress display on standard error: a live line on a terminal, and periodic plain lines otherwise. It uses no
 //! colours.
 
-use std::io::{self, Write};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
 use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
-use parking_lot::Mutex;
 use starling_files::CopyProgress;
 use starling_runtime::task::Future;
 use starling_runtime::value::Value;
 use tokio::task::JoinSet;
 
-use super::connect::connect;
-use super::jobs::{self, ResultOptions};
-use super::{CliError, block_on, eprint_line, units};
+use super::active_bar::{ACTIVE_BAR, active_bar};
+use crate::output::print::eprint_line;
+use crate::text::units;
 
 /// The redraw interval.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
@@ -23,18 +21,15 @@ const LINE_INTERVAL: Duration = Duration::from_secs(10);
 /// The templates for a spinner (unknown total) and a bar (known total).
 const TEMPLATES: [&str; 2] = ["{spinner} {msg}, {elapsed}", "{bar:30} {msg}, {elapsed}"];
 
-/// The active progress bar. There is at most one.
-static ACTIVE_BAR: Mutex<Option<ProgressBar>> = Mutex::new(None);
-
 /// A progress bar that is shown until it is dropped.
-pub(super) struct ActiveBar {
+pub(crate) struct ActiveBar {
     bar: ProgressBar,
     /// The thread that writes lines ends when this is dropped; `None` on a terminal.
     _lines: Option<SyncSender<()>>,
 }
 
 impl ActiveBar {
-    pub(super) fn new(bar: ProgressBar, template: &str) -> ActiveBar {
+    pub(crate) fn new(bar: ProgressBar, template: &str) -> ActiveBar {
         set_template(&bar, template);
         let lines = bar.is_hidden().then(|| write_lines(bar.clone()));
         if lines.is_none() {
@@ -78,13 +73,13 @@ fn line(bar: &ProgressBar) -> String {
 }
 
 /// Runs a command while showing `message` and the elapsed time.
-pub(super) fn with_spinner<T>(message: &'static str, command: impl FnOnce() -> T) -> T {
+pub(crate) fn with_spinner<T>(message: &'static str, command: impl FnOnce() -> T) -> T {
     let _bar = ActiveBar::new(ProgressBar::new_spinner().with_message(message), TEMPLATES[0]);
     command()
 }
 
 /// Awaits a file copy, and shows its progress in the active bar.
-pub(super) async fn track_copy<T>(progress: &CopyProgress, copy: impl std::future::Future<Output = T>) -> T {
+pub(crate) async fn track_copy<T>(progress: &CopyProgress, copy: impl std::future::Future<Output = T>) -> T {
     let mut copy = Box::pin(copy);
     let Some(bar) = active_bar() else { return copy.await };
     let mut redraws = tokio::time::interval(REDRAW_INTERVAL);
@@ -109,46 +104,10 @@ fn show_bytes(bar: &ProgressBar, copied: u64, size: u64) {
     bar.set_message(format!("{} of {} copied", units::bytes(copied), units::bytes(size)));
 }
 
-fn active_bar() -> Option<ProgressBar> {
-    ACTIVE_BAR.lock().clone()
-}
-
-/// Runs a write with the progress bar suspended.
-pub(super) fn suspend_bar<T>(write: impl FnOnce() -> T) -> T {
-    match active_bar() {
-        Some(bar) => bar.suspend(write),
-        None => write(),
-    }
-}
-
-/// A writer to standard error that suspends the progress bar.
-pub(super) struct SuspendingStderr;
-
-impl Write for SuspendingStderr {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        suspend_bar(|| io::stderr().write(bytes))
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
-    }
-}
-
-/// Runs `node result`, showing the number of finished results while it waits.
-pub(super) fn result(options: &ResultOptions) -> Result<(), CliError> {
-    if options.wait {
-        block_on(async {
-            let cluster = connect(&options.connection).await?;
-            // A job that does not exist is an error of the command itself.
-            if let Ok(futures) = cluster.detached::<Value>(options.job).await {
-                let active = ActiveBar::new(ProgressBar::new(futures.len() as u64), TEMPLATES[1]);
-                count_results(&futures, &active.bar).await;
-            }
-            cluster.shutdown().await;
-            Ok(())
-        })?;
-    }
-    jobs::result(options)
+/// Shows the number of finished results, until all have finished or one has failed.
+pub(crate) async fn track_results(futures: &[Future<Value>]) {
+    let active = ActiveBar::new(ProgressBar::new(futures.len() as u64), TEMPLATES[1]);
+    count_results(futures, &active.bar).await;
 }
 
 /// Counts results until all have finished or one has failed.

@@ -7,14 +7,14 @@ use rustix::process::Signal;
 use starling_runtime::os::signals::{is_ignored, survive};
 use tokio::signal::unix::{self, SignalKind};
 
-use super::CliError;
+use crate::error::CliError;
 
 /// The signals with which batch systems warn that a job's time limit is near.
 const WARNINGS: [Signal; 3] = [Signal::USR1, Signal::USR2, Signal::XCPU];
 
 /// A signal that asks a program to stop, from the weakest to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum StopSignal {
+pub(crate) enum StopSignal {
     /// SIGUSR1, SIGUSR2 or SIGXCPU. The job will be killed later.
     Warning,
     /// SIGTERM or SIGHUP. Service managers and batch systems send them, some of them several times.
@@ -24,11 +24,11 @@ pub(super) enum StopSignal {
 }
 
 /// The signals that stop a command.
-pub(super) struct StopSignals(Vec<(unix::Signal, StopSignal)>);
+pub(crate) struct StopSignals(Vec<(unix::Signal, StopSignal)>);
 
 impl StopSignals {
     /// Installs the handlers, which replace the signals' default action of terminating the process.
-    pub(super) fn listen() -> Result<StopSignals, CliError> {
+    pub(crate) fn listen() -> Result<StopSignals, CliError> {
         let interrupt = if is_unattended_lsf_job() { StopSignal::Terminate } else { StopSignal::CtrlC };
         let optional = WARNINGS.map(|signal| (signal, StopSignal::Warning)).into_iter();
         let optional =
@@ -38,11 +38,11 @@ impl StopSignals {
         handlers.collect::<Result<_, _>>().map(StopSignals).map_err(CliError::Signals)
     }
 
-    pub(super) async fn next(&mut self) {
+    pub(crate) async fn next(&mut self) {
         self.next_signal().await;
     }
 
-    pub(super) async fn next_signal(&mut self) -> StopSignal {
+    pub(crate) async fn next_signal(&mut self) -> StopSignal {
         poll_fn(|context| {
             let mut signals = self.0.iter_mut();
             let received = signals.find_map(|(signal, kind)| signal.poll_recv(context).is_ready().then_some(*kind));
@@ -58,20 +58,20 @@ fn is_unattended_lsf_job() -> bool {
 }
 
 /// Ignores interrupts and warnings sent to the whole job. For a process that exits with its parent.
-pub(super) fn ignore_group_signals() {
+pub(crate) fn ignore_group_signals() {
     WARNINGS.into_iter().chain([Signal::INT, Signal::HUP]).for_each(survive);
 }
 
 /// True if a signal turns a graceful shutdown into an immediate stop. Only a second Ctrl-C does: the sender of a first
 /// one, or of SIGTERM, may not know that the node is already stopping. `strongest` tracks the strongest signal so far.
-pub(super) fn forces_stop(strongest: &mut Option<StopSignal>, signal: StopSignal) -> bool {
+pub(crate) fn forces_stop(strongest: &mut Option<StopSignal>, signal: StopSignal) -> bool {
     let was_pressed = *strongest == Some(StopSignal::CtrlC);
     *strongest = (*strongest).max(Some(signal));
     was_pressed && signal == StopSignal::CtrlC
 }
 
 /// The hint that tells the user how to force an immediate stop, given the strongest signal so far.
-pub(super) fn force_stop_hint(strongest: Option<StopSignal>) -> &'static str {
+pub(crate) fn force_stop_hint(strongest: Option<StopSignal>) -> &'static str {
     if strongest == Some(StopSignal::CtrlC) {
         "press Ctrl-C again to stop at once"
     } else {

@@ -19,7 +19,7 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Uses small pages until the heap is large. Existing huge pages remain, so call this early. Unlike a process-wide
 /// setting, it is not inherited by the programs that tasks start.
-pub(super) fn use_until_heap_is_large() {
+pub(crate) fn use_until_heap_is_large() {
     // Reading the whole file at once would take another huge page.
     let Some(smaps) = os::proc::own_smaps() else { return };
     let pages = SmallPages(huge_page_mappings(smaps));

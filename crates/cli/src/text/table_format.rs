@@ -4,7 +4,7 @@ use clap::ValueEnum;
 
 /// The format in which a command prints its answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(super) enum ListFormat {
+pub(crate) enum ListFormat {
     /// A human-readable table.
     #[default]
     Table,
@@ -14,13 +14,13 @@ pub(super) enum ListFormat {
 
 /// The alignment of a column's cells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Align {
+pub(crate) enum Align {
     Left,
     Right,
 }
 
 /// A table with one line for the column names and one for each row. Each column is as wide as its longest cell.
-pub(super) fn table<const N: usize>(columns: [(&str, Align); N], rows: &[[String; N]]) -> String {
+pub(crate) fn table<const N: usize>(columns: [(&str, Align); N], rows: &[[String; N]]) -> String {
     let rows: Vec<[String; N]> = rows.iter().map(|row| row.each_ref().map(|cell| sanitize(cell))).collect();
     let header = columns.map(|(name, _)| name.to_owned());
     let lines = || std::iter::once(&header).chain(&rows);
@@ -42,7 +42,7 @@ pub(super) fn table<const N: usize>(columns: [(&str, Align); N], rows: &[[String
 }
 
 /// Replaces control characters. Names come from other nodes and clients, and could inject terminal escape sequences.
-pub(super) fn sanitize(text: &str) -> String {
+pub(crate) fn sanitize(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c }).collect()
 }
 

@@ -18,7 +18,7 @@ fn escape_of(character: char) -> String {
 }
 
 /// The text with its control characters escaped.
-pub(super) fn escape_controls(text: &str) -> Cow<'_, str> {
+pub(crate) fn escape_controls(text: &str) -> Cow<'_, str> {
     if !text.contains(needs_escape) {
         return Cow::Borrowed(text);
     }
@@ -30,14 +30,14 @@ pub(super) fn escape_controls(text: &str) -> Cow<'_, str> {
 }
 
 /// A writer that escapes control characters in a UTF-8 stream, which may be split at any byte.
-pub(super) struct EscapingWriter<W> {
+pub(crate) struct EscapingWriter<W> {
     out: W,
     /// True if the last byte was [`C1_LEAD`], which is not written yet.
     is_after_lead: bool,
 }
 
 impl<W> EscapingWriter<W> {
-    pub(super) fn new(out: W) -> EscapingWriter<W> {
+    pub(crate) fn new(out: W) -> EscapingWriter<W> {
         EscapingWriter { out, is_after_lead: false }
     }
 }

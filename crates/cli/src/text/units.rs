@@ -3,14 +3,14 @@
 use bytesize::ByteSize;
 
 /// A number of bytes in the largest unit that fits, such as `1.5 GiB`.
-pub(super) fn bytes(bytes: u64) -> String {
+pub(crate) fn bytes(bytes: u64) -> String {
     // Columns of tables have room for four characters before the unit.
     let in_unit = bytes as f64 / (1_u64 << (bytes.max(1).ilog2() / 10 * 10)) as f64;
     format!("{:.*}", usize::from(in_unit < 99.95), ByteSize(bytes).display())
 }
 
 /// A time in microseconds in the unit that fits, such as `1.5 s`.
-pub(super) fn duration(us: u64) -> String {
+pub(crate) fn duration(us: u64) -> String {
     match us {
         0..1_000 => format!("{us} us"),
         1_000..1_000_000 => format!("{:.1} ms", us as f64 / 1e3),
@@ -21,7 +21,7 @@ pub(super) fn duration(us: u64) -> String {
 }
 
 /// Formats a duration of seconds to years, such as `90 days`.
-pub(super) fn long_duration(time: std::time::Duration) -> String {
+pub(crate) fn long_duration(time: std::time::Duration) -> String {
     const DAY_SECS: u64 = 24 * 3_600;
     match time.as_secs() {
         secs if secs >= 2 * DAY_SECS => format!("{} days", secs / DAY_SECS),

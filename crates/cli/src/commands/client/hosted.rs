@@ -14,12 +14,12 @@ use tokio::task::JoinSet;
 
 use super::local_worker::LocalWorker;
 use super::shared_machine::SharedMachine;
-use crate::CliError;
-use crate::config::ConfigFile;
-use crate::dashboard::DashboardOptions;
-use crate::dask_settings::{DaskSettings, Lifetime};
-use crate::devices;
-use crate::local_secret::PublishedSecret;
+use crate::cluster::local_secret::PublishedSecret;
+use crate::config::dask_settings::{DaskSettings, Lifetime};
+use crate::config::file::ConfigFile;
+use crate::error::CliError;
+use crate::node::dashboard::DashboardOptions;
+use crate::node::devices;
 
 /// The nodes of a companion. They shut down with its client.
 pub(super) struct HostedCluster {

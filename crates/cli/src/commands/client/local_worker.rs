@@ -8,10 +8,10 @@ use starling_runtime::mesh::Mesh;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::CliError;
-use crate::dask_settings::Lifetime;
-use crate::launch::lifetime::add_jitter;
-use crate::run_loop::RETIRE_TIMEOUT;
+use crate::config::dask_settings::Lifetime;
+use crate::error::CliError;
+use crate::node::launch::lifetime::add_jitter;
+use crate::node::run_loop::RETIRE_TIMEOUT;
 
 /// A worker in the companion's process.
 pub(super) struct LocalWorker {

@@ -2,7 +2,6 @@
 //! `starling.Client`.
 
 mod hosted;
-pub(crate) mod join_failure;
 mod local_worker;
 mod shared_machine;
 mod worker;
@@ -23,17 +22,20 @@ use starling_runtime::store::MemoryConfig;
 
 use self::hosted::HostedCluster;
 use self::shared_machine::SharedMachine;
-use super::connection::ConnectionOptions;
-use super::dashboard::DashboardOptions;
-use super::dask_settings::DaskSettings;
-use super::devices::{self, DeviceOptions};
-use super::launch::interface;
-use super::parse::{MemoryLimit, parse_addrs, parse_duration, parse_memory_limit, parse_resources};
-use super::{CliError, connect, io_threads, start_runtime};
+use crate::cluster::connection::ConnectionOptions;
+use crate::cluster::{connect, join_failure};
+use crate::config::dask_settings::DaskSettings;
+use crate::config::parse::{MemoryLimit, parse_addrs, parse_duration, parse_memory_limit, parse_resources};
+use crate::error::CliError;
+use crate::node::dashboard::DashboardOptions;
+use crate::node::devices::{self, DeviceOptions};
+use crate::node::launch::interface;
+use crate::process::runtime::{io_threads, start_runtime};
+use crate::process::signals::ignore_group_signals;
 
 /// The options of `starling client`.
 #[derive(Debug, Args)]
-pub(super) struct ClientOptions {
+pub(crate) struct ClientOptions {
     /// The file descriptor of the socket to the Python program.
     #[arg(long, value_name = "NUMBER")]
     fd: u16,
@@ -115,8 +117,8 @@ pub(super) struct ClientOptions {
 }
 
 /// Serves the Python program's requests until it exits.
-pub(super) fn client(options: &ClientOptions) -> Result<(), CliError> {
-    super::signals::ignore_group_signals();
+pub(crate) fn client(options: &ClientOptions) -> Result<(), CliError> {
+    ignore_group_signals();
     let companion = Companion::open(options.fd).map_err(HostError::from)?;
     let runtime = start_runtime(io_threads())?;
     if let Some(name) = &options.worker {

@@ -7,11 +7,13 @@ use starling_pyhost::{AddedSlots, HostError, PythonPoolGuard};
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 
-use super::{ClientOptions, join_failure};
-use crate::connect::resolve_connection;
-use crate::dask_command::wait_for_end;
-use crate::parse::parse_addrs;
-use crate::{CliError, devices, scheduler_file};
+use super::ClientOptions;
+use crate::cluster::connect::resolve_connection;
+use crate::cluster::{join_failure, scheduler_file};
+use crate::config::parse::parse_addrs;
+use crate::error::CliError;
+use crate::node::dask_lifecycle::wait_for_end;
+use crate::node::devices;
 
 /// A worker that has registered, and the client beside it.
 struct HostedWorker {

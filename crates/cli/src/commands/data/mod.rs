@@ -7,15 +7,20 @@ use std::path::PathBuf;
 use clap::Args;
 use starling_files::{self, CopyProgress, Listing, MeshFile, Targets};
 
-use super::connect::{connect, resolve_connection};
-use super::connection::{ConnectionOptions, is_viewer};
-use super::parse::{parse_addrs, parse_targets};
-use super::table_format::ListFormat;
-use super::{CliError, block_on, eprint_line, print, print_text, progress, scheduler_file, status};
+use crate::cluster::connect::{connect, resolve_connection};
+use crate::cluster::connection::{ConnectionOptions, is_viewer};
+use crate::cluster::scheduler_file;
+use crate::cluster::status::has_leader;
+use crate::config::parse::{parse_addrs, parse_targets};
+use crate::error::CliError;
+use crate::output::print::{eprint_line, print, print_text};
+use crate::output::progress;
+use crate::process::runtime::block_on;
+use crate::text::table_format::ListFormat;
 
 /// The options of `node put`.
 #[derive(Debug, Args)]
-pub(super) struct PutFileOptions {
+pub(crate) struct PutFileOptions {
     /// The file to copy.
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -43,7 +48,7 @@ pub(super) struct PutFileOptions {
 
 /// The options of `node get`.
 #[derive(Debug, Args)]
-pub(super) struct GetFileOptions {
+pub(crate) struct GetFileOptions {
     /// The file's path on the nodes, such as /data/posts.csv. To choose a node, prefix the path with its name or id
     /// prefix and a colon: worker-1:/data/posts.csv.
     #[arg(value_name = "[NODE:]PATH")]
@@ -63,7 +68,7 @@ pub(super) struct GetFileOptions {
 
 /// The options of `node data`.
 #[derive(Debug, Args)]
-pub(super) struct DataOptions {
+pub(crate) struct DataOptions {
     /// A file, a directory with everything below it, or a pattern such as '/data/*.csv'. Without it, lists the data
     /// sets, and the files that the nodes have under the path of the current working directory.
     #[arg(value_name = "PATTERN")]
@@ -83,7 +88,7 @@ pub(super) struct DataOptions {
 }
 
 /// Runs `node put`.
-pub(super) fn put(options: &PutFileOptions) -> Result<(), CliError> {
+pub(crate) fn put(options: &PutFileOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect(&options.connection).await?;
         let put = starling_files::PutOptions {
@@ -108,7 +113,7 @@ pub(super) fn put(options: &PutFileOptions) -> Result<(), CliError> {
 }
 
 /// Runs `node get`.
-pub(super) fn get(options: &GetFileOptions) -> Result<(), CliError> {
+pub(crate) fn get(options: &GetFileOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect(&options.connection).await?;
         let (node, path) = split_node(&options.from);
@@ -133,7 +138,7 @@ fn split_node(text: &str) -> (Option<&str>, &str) {
 }
 
 /// Runs `node data`.
-pub(super) fn data(options: &DataOptions) -> Result<(), CliError> {
+pub(crate) fn data(options: &DataOptions) -> Result<(), CliError> {
     block_on(async {
         if let Some(pattern) = &options.pattern {
             return files(options, pattern, false).await;
@@ -154,7 +159,7 @@ pub(super) fn data(options: &DataOptions) -> Result<(), CliError> {
             eprint_line(format_args!("files are not listed for a viewer ticket, since that runs tasks"));
             return Ok(());
         }
-        if !status::has_leader(&addrs, &connect_options).await? {
+        if !has_leader(&addrs, &connect_options).await? {
             eprint_line(format_args!("files are not listed while nobody leads"));
             return Ok(());
         }

@@ -8,8 +8,8 @@ use starling_core::ids::NodeId;
 use starling_core::registry::{DataName, DataSet};
 use starling_core::wire::KeptName;
 
-use crate::CliError;
-use crate::table_format::{Align, ListFormat, sanitize, table};
+use crate::error::CliError;
+use crate::text::table_format::{Align, ListFormat, sanitize, table};
 
 /// The report of the first node that answers. If none does, the error is that of the first address.
 pub(super) async fn query_first_node(

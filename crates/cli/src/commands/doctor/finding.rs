@@ -1,6 +1,6 @@
 //! The result of one `node doctor` check, and the table of all results.
 
-use super::super::table_format::{Align, table};
+use crate::text::table_format::{Align, table};
 
 /// The maximum number of nodes that a finding names for one value.
 const LISTED_NODES_MAX: usize = 8;

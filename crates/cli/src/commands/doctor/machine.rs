@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use starling_runtime::memory::SystemLimits;
 use starling_runtime::task::Tasks;
 
-use super::super::units;
 use super::finding::Finding;
+use crate::text::units;
 
 /// The file descriptors that a node of a large cluster may need: one per connection, plus those that its tasks open.
 const OPEN_FILES_MIN: u64 = 4_096;

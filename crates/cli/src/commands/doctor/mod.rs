@@ -19,13 +19,16 @@ use tokio::time::timeout;
 
 use self::finding::Finding;
 use self::machine::{Machine, unix_us};
-use super::config::ConfigFile;
-use super::connect::resolve_connection;
-use super::connection::{ConnectionOptions, is_viewer};
-use super::parse::parse_addrs;
-use super::status::query_first_node;
-use super::ticket_text::redact_tickets;
-use super::{CliError, block_on, print_text, units};
+use crate::cluster::connect::resolve_connection;
+use crate::cluster::connection::{ConnectionOptions, is_viewer};
+use crate::cluster::status::query_first_node;
+use crate::cluster::ticket_text::redact_tickets;
+use crate::config::file::ConfigFile;
+use crate::config::parse::parse_addrs;
+use crate::error::CliError;
+use crate::output::print::print_text;
+use crate::process::runtime::block_on;
+use crate::text::units;
 
 mod finding;
 mod machine;
@@ -46,7 +49,7 @@ const CLOCK_TOLERANCE_US: u64 = 1_000_000;
 
 /// The options of `node doctor`.
 #[derive(Debug, Args)]
-pub(super) struct DoctorOptions {
+pub(crate) struct DoctorOptions {
     /// The port on which a node of this machine will listen. Workers of the cluster try to reach it. The default is a
     /// free port, as for a node with --join.
     #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
@@ -65,7 +68,7 @@ pub(super) struct DoctorOptions {
 }
 
 /// Prints the findings. Fails if any of them is an error.
-pub(super) fn doctor(options: &DoctorOptions) -> Result<(), CliError> {
+pub(crate) fn doctor(options: &DoctorOptions) -> Result<(), CliError> {
     let file = ConfigFile::load(options.connection.config.as_deref())?;
     let local_machine = Machine::read(&directories(&file));
     let mut findings = local_machine.check("this machine");

@@ -7,7 +7,7 @@ use serde_json::{Map, Number, Value};
 const POSITIVE_BIGNUM: u64 = 2;
 const NEGATIVE_BIGNUM: u64 = 3;
 
-pub(super) fn json_of(value: &Cbor) -> Value {
+pub(crate) fn json_of(value: &Cbor) -> Value {
     match value {
         Cbor::Null => Value::Null,
         Cbor::Bool(flag) => Value::Bool(*flag),

@@ -1,5 +1,7 @@
 //! `node entities`, which inspects, repairs and backs up the entities of a cluster.
 
+mod cbor_json;
+
 use std::path::PathBuf;
 use std::time::SystemTime;
 
@@ -11,15 +13,17 @@ use starling_core::ids::NodeId;
 use starling_entities::{DeadLetter, Encoded, EntityAdmin, EntityOverview, RetriedLetters, StoredEntity};
 use starling_runtime::command::command_name;
 
-use super::cbor_json::json_of;
-use super::connect::connect;
-use super::connection::ConnectionOptions;
-use super::table_format::{Align, sanitize, table};
-use super::{CliError, block_on, print, print_text};
+use self::cbor_json::json_of;
+use crate::cluster::connect::connect;
+use crate::cluster::connection::ConnectionOptions;
+use crate::error::CliError;
+use crate::output::print::{print, print_text};
+use crate::process::runtime::block_on;
+use crate::text::table_format::{Align, sanitize, table};
 
 /// The options of `node entities`.
 #[derive(Debug, Args)]
-pub(super) struct EntitiesOptions {
+pub(crate) struct EntitiesOptions {
     #[command(subcommand)]
     command: Option<EntitiesCommand>,
 
@@ -127,7 +131,7 @@ struct FileArgument {
 }
 
 /// Runs `node entities`.
-pub(super) fn entities(options: &EntitiesOptions) -> Result<(), CliError> {
+pub(crate) fn entities(options: &EntitiesOptions) -> Result<(), CliError> {
     let Some(command) = &options.command else { return overview(&options.connection) };
     match command {
         EntitiesCommand::Keys(command) => command.run(options, async |admin, TypeArgument { type_name }| {

@@ -13,9 +13,12 @@ use starling_actors::{Cluster, LocalOptions};
 use starling_frame::{FrameError, FrameExt, Frames, OnBadRow, TableError, TableFormat, escape_formulas};
 use starling_runtime::deep::on_deep_stack;
 
-use super::config::ConfigFile;
-use super::connection::ConnectionOptions;
-use super::{CliError, connect, eprint_line, start_runtime};
+use crate::cluster::connect;
+use crate::cluster::connection::ConnectionOptions;
+use crate::config::file::ConfigFile;
+use crate::error::CliError;
+use crate::output::print::eprint_line;
+use crate::process::runtime::{io_threads, start_runtime};
 
 mod complete;
 mod diagnostic;
@@ -40,7 +43,7 @@ const DEFAULT_WORKERS: usize = 2;
 
 /// The options of `node sql`.
 #[derive(Debug, Args)]
-pub(super) struct SqlOptions {
+pub(crate) struct SqlOptions {
     /// The statements, separated by semicolons. Without this and without --file, they are read from standard input, or
     /// typed in a shell if that is a terminal.
     #[arg(value_name = "QUERY", conflicts_with = "file")]
@@ -147,7 +150,7 @@ impl From<OnBadRowArg> for OnBadRow {
 
 /// An error that ends `node sql` or a statement.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum SqlError {
+pub(crate) enum SqlError {
     #[error(transparent)]
     TableArg(#[from] TableArgError),
     #[error("table {name}: {source}")]
@@ -176,9 +179,15 @@ pub(super) enum SqlError {
     Terminal(#[from] rustyline::error::ReadlineError),
 }
 
+impl From<SqlError> for CliError {
+    fn from(error: SqlError) -> CliError {
+        CliError::Command { is_usage: error.is_usage(), source: Box::new(error) }
+    }
+}
+
 impl SqlError {
     /// True for usage errors, after which nothing was run.
-    pub(super) fn is_usage(&self) -> bool {
+    pub(crate) fn is_usage(&self) -> bool {
         match self {
             SqlError::TableArg(_)
             | SqlError::NoWorkers
@@ -199,7 +208,7 @@ impl SqlError {
 }
 
 /// Runs `node sql`.
-pub(super) fn sql(options: &SqlOptions) -> Result<(), CliError> {
+pub(crate) fn sql(options: &SqlOptions) -> Result<(), CliError> {
     let mut tables = parse_tables(&options.tables).map_err(SqlError::from)?;
     apply_options(&mut tables, &options.table_options).map_err(SqlError::from)?;
     let input = options.input()?;
@@ -230,7 +239,7 @@ pub(super) fn sql(options: &SqlOptions) -> Result<(), CliError> {
 
 /// At least two threads: the client plans queries and writes rows while the embedded nodes exchange messages.
 fn runtime_threads() -> usize {
-    super::io_threads().max(2)
+    io_threads().max(2)
 }
 
 /// The source of the statements.
@@ -470,8 +479,8 @@ impl std::fmt::Display for StatementTiming {
 mod tests {
     use clap::Parser;
 
-    use super::super::{Cli, NodeCommand};
     use super::*;
+    use crate::arguments::{Cli, NodeCommand};
 
     fn options(args: &[&str]) -> SqlOptions {
         let args = ["node", "sql"].into_iter().chain(args.iter().copied());

@@ -23,7 +23,7 @@ use datafusion::parquet::file::properties::WriterProperties;
 use starling_frame::json_writer;
 use starling_runtime::whole_file::NewFile;
 
-use crate::terminal::{EscapingWriter, escape_controls};
+use crate::text::terminal::{EscapingWriter, escape_controls};
 
 /// The format of the rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

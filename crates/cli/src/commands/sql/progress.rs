@@ -6,7 +6,7 @@ use indicatif::ProgressBar;
 use starling_frame::{Frames, QueryProgress};
 use tokio::task::JoinHandle;
 
-use crate::progress::ActiveBar;
+use crate::output::progress::ActiveBar;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 

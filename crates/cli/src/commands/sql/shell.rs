@@ -15,7 +15,7 @@ use super::names::{SessionNames, quote_identifier};
 use super::output::RowFormat;
 use super::statements::{StatementText, split};
 use super::{SqlError, SqlSession};
-use crate::eprint_line;
+use crate::output::print::eprint_line;
 
 const PROMPT: &str = "sql> ";
 const HISTORY_MAX: usize = 10_000;

@@ -5,7 +5,7 @@
 
 mod node;
 mod program;
-pub(crate) mod shell;
+mod shell;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -21,18 +21,20 @@ use tokio::task::JoinSet;
 
 use self::node::{EVENTS_MAX, NodeEvent, NodeEventKind, RemoteNode};
 use self::program::RemoteProgram;
-pub(super) use self::program::{parent_command_name, touch_cached_copy};
 use self::shell::Ssh;
-use super::config::ConfigFile;
-use super::connection::find_or_create_secret;
-use super::parse::parse_addrs;
-use super::run_loop::advertised_addrs;
-use super::signals::StopSignals;
-use super::{CliError, block_on, eprint_line};
+use super::BuildCommand;
+use crate::cluster::connection::find_or_create_secret;
+use crate::config::file::ConfigFile;
+use crate::config::parse::parse_addrs;
+use crate::error::CliError;
+use crate::node::run_loop::advertised_addrs;
+use crate::output::print::eprint_line;
+use crate::process::runtime::block_on;
+use crate::process::signals::StopSignals;
 
 /// The options of `node ssh`.
 #[derive(Debug, Args)]
-pub(super) struct SshOptions {
+pub(crate) struct SshOptions {
     /// The machines, as `ssh` takes them. The first one runs the scheduler, and the others run a worker each. A machine
     /// that is named twice runs two nodes.
     #[arg(value_name = "HOST", required = true)]
@@ -73,7 +75,7 @@ pub(super) struct SshOptions {
 
 /// The errors of `node ssh`.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum SshError {
+pub(crate) enum SshError {
     #[error("{0:?} is not a host for ssh: write HOST, USER@HOST or a name from ~/.ssh/config")]
     Host(String),
     #[error("{0} would run a scheduler without workers: name more hosts, or the same one again")]
@@ -103,17 +105,23 @@ pub(super) enum SshError {
     NoneStarted,
 }
 
+impl From<SshError> for CliError {
+    fn from(error: SshError) -> CliError {
+        CliError::Command { is_usage: error.is_usage(), source: Box::new(error) }
+    }
+}
+
 impl SshError {
     /// True for usage errors, after which nothing was started.
-    pub(super) fn is_usage(&self) -> bool {
+    pub(crate) fn is_usage(&self) -> bool {
         matches!(self, SshError::Host(_) | SshError::NoWorkers(_) | SshError::LineBreak(_) | SshError::WorkerOptions(_))
     }
 }
 
 /// Runs a cluster until Ctrl-C.
-pub(super) fn ssh(options: &SshOptions) -> Result<(), CliError> {
+pub(crate) fn ssh(options: &SshOptions, command_named: BuildCommand) -> Result<(), CliError> {
     let (scheduler, workers) = options.split_hosts()?;
-    options.check()?;
+    options.check(command_named)?;
     let file = ConfigFile::load(options.config.as_deref())?;
     let (secret, _) = find_or_create_secret(options.secret_file.as_deref(), &file)?;
     let program = Arc::new(RemoteProgram::find(options.program.as_deref())?);
@@ -161,7 +169,7 @@ impl SshOptions {
     }
 
     /// Validates the options locally, instead of failing on every host.
-    fn check(&self) -> Result<(), CliError> {
+    fn check(&self, command_named: BuildCommand) -> Result<(), CliError> {
         parse_addrs(&[&self.listen])?;
         let mut values = self.worker_options.iter().chain(&self.program).chain([&self.listen]);
         if let Some(invalid) = values.find(|text| text.contains(['\n', '\r'])) {
@@ -173,7 +181,8 @@ impl SshOptions {
             );
         }
         let args = ["node".to_owned()].into_iter().chain(self.worker_args(&["127.0.0.1".to_owned()]));
-        super::check(args).map_err(|text| {
+        command_named("node").try_get_matches_from(args).map(drop).map_err(|error| {
+            let text = error.to_string();
             let line = text.lines().next().unwrap_or_default();
             SshError::WorkerOptions(line.trim_start_matches("error: ").to_owned()).into()
         })
@@ -327,8 +336,9 @@ fn reachable(addrs: &[String]) -> Result<Vec<String>, CliError> {
 mod tests {
     use clap::Parser;
 
-    use super::super::{Cli, NodeCommand};
     use super::*;
+    use crate::arguments::{Cli, NodeCommand};
+    use crate::help::command_named;
 
     fn options(args: &[&str]) -> SshOptions {
         match Cli::try_parse_from(["node", "ssh"].iter().chain(args)).unwrap().command {
@@ -372,7 +382,7 @@ mod tests {
 
     #[test]
     fn invalid_worker_options_are_rejected_locally() {
-        let error = options(&["a", "b", "--", "--colour"]).check().unwrap_err();
+        let error = options(&["a", "b", "--", "--colour"]).check(command_named).unwrap_err();
         assert!(error.to_string().contains("--colour"), "{error}");
     }
 }

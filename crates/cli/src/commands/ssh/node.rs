@@ -12,13 +12,14 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::super::banner::IS_READY;
-use super::super::eprint_line;
-use super::super::run_loop::LISTENING;
-use super::super::table_format::sanitize;
 use super::SshError;
-use super::program::STARTED_BY_ENV;
-use super::shell::{Ssh, exit_reason, shell_quote};
+use super::shell::{Ssh, exit_reason};
+use crate::node::banner::IS_READY;
+use crate::node::run_loop::LISTENING;
+use crate::output::print::eprint_line;
+use crate::process::cached_copy::STARTED_BY_ENV;
+use crate::text::shell::shell_quote;
+use crate::text::table_format::sanitize;
 
 /// The keep-alive interval. A node exits after a minute without a keep-alive.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);

@@ -9,33 +9,27 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, SystemTime};
 
 use sha2::{Digest, Sha256};
-use tokio::time::sleep;
 
-use super::super::eprint_line;
 use super::SshError;
-use super::shell::{Ssh, shell_quote};
+use super::shell::Ssh;
+use crate::output::print::eprint_line;
+use crate::process::cached_copy::PREFIX;
+use crate::text::shell::shell_quote;
 
 /// The cache directory for copies, in each host's home directory.
 const CACHE_DIR: &str = "\"$HOME\"/.cache/starling";
-/// The prefix of a copy's file name.
-const PREFIX: &str = "node-";
 /// The time after which an unused copy is deleted, in minutes: 30 days.
 const MAX_IDLE_MINUTES: u32 = 30 * 24 * 60;
 /// The total size of the copies, in bytes, above which old ones are deleted sooner.
 const CACHE_BYTES_MAX: u64 = 2_000_000_000;
 /// The time after which an unused copy is deleted if there are too many, in minutes: a day.
 const MAX_IDLE_MINUTES_IF_FULL: u32 = 24 * 60;
-/// The interval at which a node touches its copy.
-const TOUCH_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The prefix of the line that reports a host's platform. A login shell may print other lines.
 const PLATFORM_PREFIX: &str = "starling-system ";
 /// The line that a host prints if it already has the copy.
 const HAS_COPY_MARKER: &str = "starling-program";
-/// The environment variable that passes the parent command's name to a remote node.
-pub(super) const STARTED_BY_ENV: &str = "STARLING_STARTED_BY";
 
 /// The executable to run on the remote hosts.
 #[derive(Debug)]
@@ -145,27 +139,6 @@ fn cleanup_script() -> String {
     )
 }
 
-/// Periodically updates the mtime of this process's executable. Returns immediately unless that is a cached copy.
-pub(in super::super) async fn touch_cached_copy() {
-    let Some(executable) = std::env::current_exe().ok().filter(|path| is_copy(path)) else { return };
-    loop {
-        // If this fails, the copy is eventually deleted and uploaded again.
-        let _ = File::open(&executable).and_then(|file| file.set_modified(SystemTime::now()));
-        sleep(TOUCH_INTERVAL).await;
-    }
-}
-
-/// The name of the command that started `program`, if `program` is a copy. Hints use it instead of the copy's name.
-pub(in super::super) fn parent_command_name(program: &Path) -> Option<PathBuf> {
-    std::env::var_os(STARTED_BY_ENV).filter(|_| is_copy(program)).map(PathBuf::from)
-}
-
-/// True for the path of a copy. The cache directory may be a symlink.
-fn is_copy(path: &Path) -> bool {
-    let has_prefix = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX));
-    has_prefix && path.parent().is_some_and(|dir| dir.ends_with("starling"))
-}
-
 /// This machine's platform, as `uname` prints it.
 fn local_platform() -> Option<String> {
     let output = Command::new("uname").args(["-s", "-m"]).output().ok().filter(|output| output.status.success())?;
@@ -174,6 +147,8 @@ fn local_platform() -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, SystemTime};
+
     use super::super::shell::tests::fake_ssh;
     use super::*;
 

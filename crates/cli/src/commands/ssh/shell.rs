@@ -98,16 +98,12 @@ pub(super) fn exit_reason(status: Option<ExitStatus>, last_line: &str) -> String
     }
 }
 
-/// Quotes a string as one POSIX shell word.
-pub(crate) fn shell_quote(text: &str) -> String {
-    format!("'{}'", text.replace('\'', r"'\''"))
-}
-
 #[cfg(test)]
 pub(super) mod tests {
     use tempfile::TempDir;
 
     use super::*;
+    use crate::text::shell::shell_quote;
 
     /// A fake `ssh` that runs the command locally, with a separate home directory for each host.
     pub(in super::super) fn fake_ssh(homes: &TempDir) -> Ssh {

@@ -7,19 +7,20 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use clap::Args;
-use serde::Serialize;
-use starling_actors::{Cluster, ClusterError, ConnectOptions, MemberStatus, NodeStatus};
-use starling_core::ids::{NodeId, Term};
+use starling_actors::{ClusterError, ConnectOptions};
 use starling_runtime::mesh::{MeshError, Role};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::connect::resolve_connection;
-use super::connection::ConnectionOptions;
-use super::fault_tolerance::{Voter, cannot_survive};
-use super::local_node::or_local;
-use super::parse::parse_addrs;
-use super::table_format::{Align, ListFormat, sanitize, table};
-use super::{CliError, block_on, print_text, scheduler_file};
+use crate::cluster::connect::resolve_connection;
+use crate::cluster::connection::ConnectionOptions;
+use crate::cluster::local_node::or_local;
+use crate::cluster::scheduler_file;
+use crate::cluster::status::{StatusView, query_first_node, role_str};
+use crate::config::parse::parse_addrs;
+use crate::error::CliError;
+use crate::output::print::print_text;
+use crate::process::runtime::block_on;
+use crate::text::table_format::{Align, ListFormat, sanitize, table};
 
 /// The default of `--timeout`, in seconds.
 const TIMEOUT_SECONDS: u64 = 60;
@@ -28,10 +29,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The options of `node status`.
 #[derive(Debug, Args)]
-pub(super) struct StatusOptions {
+pub(crate) struct StatusOptions {
     /// Print human-readable text, or one JSON object.
     #[arg(long, value_enum, default_value_t)]
-    pub(super) output: ListFormat,
+    pub(crate) output: ListFormat,
 
     /// Wait until a node leads and at least N workers have joined. Fails if that takes too long.
     #[arg(long, value_name = "N")]
@@ -46,47 +47,11 @@ pub(super) struct StatusOptions {
     workers: bool,
 
     #[command(flatten)]
-    pub(super) connection: ConnectionOptions,
-}
-
-/// A cluster as one of its nodes sees it.
-#[derive(Clone, Debug, Serialize)]
-pub(super) struct StatusView {
-    /// The latest term that the node knows of.
-    pub(super) term: u64,
-    /// The leader's name. `None` if there is no leader.
-    pub(super) leader: Option<String>,
-    pub(super) voters: Vec<VoterView>,
-    /// The connected nodes in order of their names, without clients.
-    pub(super) members: Vec<MemberView>,
-    /// Human-readable descriptions of quorum problems.
-    pub(super) problems: Vec<String>,
-    /// The cluster's fault tolerance, from [`cannot_survive`](super::fault_tolerance::cannot_survive).
-    pub(super) cannot_survive: Vec<String>,
-}
-
-/// A voter.
-#[derive(Clone, Debug, Serialize)]
-pub(super) struct VoterView {
-    #[serde(serialize_with = "hex")]
-    pub(super) node: NodeId,
-    pub(super) name: String,
-    /// True if the node can vote. A node may be connected and unable to vote.
-    pub(super) is_live: bool,
-}
-
-/// A node of the mesh.
-#[derive(Clone, Debug, Serialize)]
-pub(super) struct MemberView {
-    pub(super) name: String,
-    #[serde(serialize_with = "role_name")]
-    pub(super) role: Role,
-    /// The addresses that others can connect to. Empty for a node that opens no port.
-    pub(super) addrs: Vec<String>,
+    pub(crate) connection: ConnectionOptions,
 }
 
 /// Runs `node status`. A cluster without a leader is an error.
-pub(super) fn status(options: &StatusOptions) -> Result<(), CliError> {
+pub(crate) fn status(options: &StatusOptions) -> Result<(), CliError> {
     block_on(async {
         let seconds = options.timeout.unwrap_or(TIMEOUT_SECONDS);
         let limit = Duration::from_secs(seconds);
@@ -145,85 +110,7 @@ fn is_refusal(error: &CliError) -> bool {
     matches!(error, CliError::Cluster(error) if matches!(**error, ClusterError::Mesh(MeshError::Refused { .. })))
 }
 
-/// The status from the first node that answers. If none does, the error is that of the first address.
-pub(super) async fn query_first_node(
-    addrs: &[String],
-    connect_options: &ConnectOptions,
-) -> Result<NodeStatus, CliError> {
-    let mut first_error: Option<ClusterError> = None;
-    for addr in addrs {
-        match Cluster::status_of(addr, connect_options.clone()).await {
-            Ok(status) => return Ok(status),
-            Err(error) => drop(first_error.get_or_insert(error)),
-        }
-    }
-    Err(first_error.map_or(CliError::NoCluster, CliError::from))
-}
-
-/// True if the first node that answers knows a leader.
-pub(super) async fn has_leader(addrs: &[String], connect_options: &ConnectOptions) -> Result<bool, CliError> {
-    Ok(StatusView::of(&query_first_node(addrs, connect_options).await?).leader.is_some())
-}
-
-fn hex<S: serde::Serializer>(node: &NodeId, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&node.hex())
-}
-
-fn role_name<S: serde::Serializer>(role: &Role, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(role_str(*role))
-}
-
-fn role_str(role: Role) -> &'static str {
-    match role {
-        Role::Scheduler => "scheduler",
-        Role::Auto => "auto",
-        Role::Worker => "worker",
-        Role::Client => "client",
-        Role::Service => "service",
-    }
-}
-
 impl StatusView {
-    /// The view of a cluster from one node's status.
-    pub(super) fn of(status: &NodeStatus) -> StatusView {
-        let member = |node: NodeId| status.members.iter().find(|member| member.node == node);
-        let away = |node: NodeId| status.quorum.as_ref()?.away.iter().find(|member| member.node == node);
-        let lookup = |node: NodeId| member(node).or_else(|| away(node));
-        let votes = |node: NodeId| member(node).is_some() && away(node).is_none();
-        let name = |node: NodeId| lookup(node).map_or_else(|| node.to_string(), |member| member.name.clone());
-        let mut members: Vec<&MemberStatus> =
-            status.members.iter().filter(|member| member.role != Role::Client).collect();
-        members.sort_by(|a, b| (&a.name, a.node).cmp(&(&b.name, b.node)));
-        let quorum = status.quorum.as_ref();
-        let voters = quorum.map_or(&[][..], |quorum| &quorum.voters);
-        let voter_states: Vec<Voter> = voters
-            .iter()
-            .map(|node| Voter {
-                name: name(*node),
-                is_live: votes(*node),
-                has_data: lookup(*node).is_some_and(|member| member.keeps),
-            })
-            .collect();
-        let runs_tasks = |member: &&&MemberStatus| matches!(member.role, Role::Auto | Role::Worker);
-        let workers: Vec<String> = members.iter().filter(runs_tasks).map(|member| member.name.clone()).collect();
-        StatusView {
-            term: status.term.map_or(0, Term::number),
-            // A node without a vote may report a leader that is gone.
-            leader: status.leader.filter(|leader| member(*leader).is_some()).map(name),
-            voters: voters
-                .iter()
-                .map(|node| VoterView { node: *node, name: name(*node), is_live: votes(*node) })
-                .collect(),
-            members: members
-                .iter()
-                .map(|member| MemberView { name: member.name.clone(), role: member.role, addrs: member.addrs.clone() })
-                .collect(),
-            problems: quorum.and_then(|quorum| quorum.problem.clone()).into_iter().collect(),
-            // A node that is not part of the quorum does not know the voters.
-            cannot_survive: if quorum.is_some() { cannot_survive(&voter_states, &workers) } else { Vec::new() },
-        }
-    }
-
     /// Describes what is still missing: a leader, or some of the required workers.
     fn missing(&self, workers: usize) -> Option<String> {
         let present = self.members.iter().filter(|member| matches!(member.role, Role::Auto | Role::Worker)).count();
@@ -236,7 +123,7 @@ impl StatusView {
     }
 
     /// Formats the status, with a trailing newline.
-    pub(super) fn text(&self, output: ListFormat) -> Result<String, CliError> {
+    pub(crate) fn text(&self, output: ListFormat) -> Result<String, CliError> {
         match output {
             ListFormat::Table => Ok(self.table_text()),
             ListFormat::Json => Ok(serde_json::to_string(self).map_err(|error| CliError::Print(error.into()))? + "\n"),
@@ -285,7 +172,11 @@ impl StatusView {
 
 #[cfg(test)]
 mod tests {
+    use starling_actors::{MemberStatus, NodeStatus};
+    use starling_core::ids::{NodeId, Term};
+
     use super::*;
+    use crate::cluster::status::{MemberView, VoterView};
 
     fn view() -> StatusView {
         let voter = |byte, name: &str, is_live| VoterView { node: NodeId([byte; 32]), name: name.to_owned(), is_live };

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use starling_actors::{Cluster, ConnectOptions, WorkerVitals};
 
-use crate::parse::parse_addrs;
-use crate::table_format::{Align, ListFormat, table};
-use crate::units::bytes;
-use crate::{CliError, print_text};
+use crate::config::parse::parse_addrs;
+use crate::error::CliError;
+use crate::output::print::print_text;
+use crate::text::table_format::{Align, ListFormat, table};
+use crate::text::units::bytes;
 
 /// A worker in the JSON output. Sizes are in bytes.
 #[derive(Serialize)]

@@ -6,10 +6,10 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, Row, Sparkline, Table};
 
-use super::super::table_format::sanitize;
 use super::pages::{PageContent, content};
 use super::view::{Page, View};
 use super::{MetricsSnapshot, line};
+use crate::text::table_format::sanitize;
 
 /// The number of problems that are shown.
 const PROBLEMS_MAX: usize = 3;

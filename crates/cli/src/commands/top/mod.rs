@@ -13,12 +13,16 @@ use starling_observe::api::Overview;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::connect::resolve_connection;
-use super::connection::ConnectionOptions;
-use super::local_node::or_local;
-use super::parse::parse_addrs;
-use super::status::{StatusView, query_first_node};
-use super::{CliError, block_on, print, scheduler_file, units};
+use crate::cluster::connect::resolve_connection;
+use crate::cluster::connection::ConnectionOptions;
+use crate::cluster::local_node::or_local;
+use crate::cluster::scheduler_file;
+use crate::cluster::status::{StatusView, query_first_node};
+use crate::config::parse::parse_addrs;
+use crate::error::CliError;
+use crate::output::print::print;
+use crate::process::runtime::block_on;
+use crate::text::units;
 
 mod draw;
 mod pages;
@@ -35,7 +39,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The options of `node top`.
 #[derive(Debug, Args)]
-pub(super) struct TopOptions {
+pub(crate) struct TopOptions {
     /// Print N plain lines, one each second, and exit. Without a terminal, lines are printed until Ctrl-C.
     #[arg(long, value_name = "N")]
     lines: Option<u64>,
@@ -46,14 +50,14 @@ pub(super) struct TopOptions {
 
 /// A snapshot of the metrics.
 #[derive(Clone, Debug, Default)]
-pub(super) struct MetricsSnapshot {
+pub(crate) struct MetricsSnapshot {
     overview: Overview,
     /// The outputs by function, the largest first.
     outputs: Vec<NbytesOf>,
 }
 
 /// Runs `node top`.
-pub(super) fn top(options: &TopOptions) -> Result<(), CliError> {
+pub(crate) fn top(options: &TopOptions) -> Result<(), CliError> {
     block_on(async {
         let connection = or_local(&options.connection).await?;
         let (addrs, connect_options) = resolve_connection(&connection, scheduler_file::WAIT_TIMEOUT).await?;
@@ -155,7 +159,7 @@ mod tests {
     use super::*;
 
     /// A cluster with the workers alpha and beta, and job 7, which has failed tasks.
-    pub(super) fn snapshot() -> MetricsSnapshot {
+    pub(crate) fn snapshot() -> MetricsSnapshot {
         let worker = |name: &str, busy, memory| WorkerView {
             name: name.to_owned(),
             threads: 4,

@@ -7,11 +7,12 @@ use ratatui::style::Color;
 use ratatui::text::{Line, Span};
 use starling_observe::api::{Counts, Level, Overview, WorkerView};
 
-use super::super::{table_format::sanitize, units};
 use super::MetricsSnapshot;
 use super::draw::Colours;
 use super::timeline::{CELLS, Cell, timelines};
 use super::view::{Page, Sorting};
+use crate::text::table_format::sanitize;
+use crate::text::units;
 
 /// The width of a progress or memory bar.
 const BAR_WIDTH: usize = 20;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use ratatui::crossterm::event::{self, Event};
 use tokio::sync::{mpsc, watch};
 
-use super::super::CliError;
-use super::super::signals::StopSignals;
 use super::MetricsSnapshot;
 use super::draw::{Colours, draw};
 use super::view::View;
+use crate::error::CliError;
+use crate::process::signals::StopSignals;
 
 /// The capacity of the key event channel. The reader thread blocks when it is full.
 const KEY_QUEUE_CAPACITY: usize = 64;

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use nix::ifaddrs::getifaddrs;
 
-use super::LaunchError;
+use crate::error::launch::LaunchError;
 
 /// The addresses to listen on for `--interface`, as `--listen` takes them.
 pub(crate) fn listen_addrs(name: &str, port: u16) -> Result<Vec<String>, LaunchError> {

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use starling_runtime::secret::{ClusterSecret, SECRET_ENV, in_environment};
 
-use super::super::ticket_text::extract_ticket;
-use super::LaunchError;
+use crate::cluster::ticket_text::extract_ticket;
+use crate::error::launch::LaunchError;
 
 /// Adds a jitter of up to `stagger`, in either direction, to a lifetime. `random` is a random number from 0 to 1.
 pub(crate) fn add_jitter(lifetime: Duration, stagger: Duration, random: f64) -> Duration {

@@ -12,24 +12,25 @@ use starling_runtime::secret::in_environment;
 
 use self::pid_file::PidFile;
 use self::ports::{PortRange, with_port};
-use super::config::ConfigFile;
-use super::connection::ConnectionOptions;
-use super::log::LogFormat;
-use super::parse::{parse_addrs, parse_duration, parse_nworkers};
-use super::run_loop::{ExitReason, TimeLimits};
-use super::serve::{self, NodeOptions, RoleOption};
-use super::ticket_text::extract_ticket;
-use super::{CliError, parse_args};
+use crate::cluster::connection::ConnectionOptions;
+use crate::cluster::ticket_text::extract_ticket;
+use crate::config::file::{ConfigFile, RoleOption};
+use crate::config::parse::{parse_addrs, parse_duration, parse_nworkers};
+use crate::error::CliError;
+use crate::error::launch::LaunchError;
+use crate::node::run_loop::{ExitReason, TimeLimits};
+use crate::node::serve::{self, NodeOptions};
+use crate::output::log::LogFormat;
 
-pub(super) mod interface;
-pub(super) mod lifetime;
+pub(crate) mod interface;
+pub(crate) mod lifetime;
 mod pid_file;
-pub(super) mod ports;
+pub(crate) mod ports;
 mod workers;
 
 /// The options for the process of a node.
 #[derive(Debug, Args)]
-pub(super) struct LaunchOptions {
+pub(crate) struct LaunchOptions {
     /// Run N workers, each in its own process, until all have exited. They are named NAME-1, NAME-2 and so on, and
     /// share the cores, unless --threads sets the number for each. -1 runs one for each core, and auto chooses a number.
     #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = |text: &str| parse_nworkers(text, cores()))]
@@ -68,57 +69,20 @@ pub(super) struct LaunchOptions {
     /// The format of the log and of the node's messages on standard error. The default is the value of
     /// STARLING_LOG_FORMAT, or else text.
     #[arg(long, value_enum)]
-    pub(super) log_format: Option<LogFormat>,
+    pub(crate) log_format: Option<LogFormat>,
 }
 
-/// The errors of launching or restarting a node's process.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum LaunchError {
-    #[error("--interface and --listen both set the listen address: give only one of them")]
-    ConflictingListenOptions,
-    #[error("the workers of --nworkers cannot share a port: give --listen the port 0")]
-    SharedPort,
-    #[error("there are fewer ports than workers: give a range of at least {0}")]
-    TooFewPorts(u32),
-    #[error("this command needs Python, and {} cannot be started: {source}; give --python PATH", .python.display())]
-    Python { python: PathBuf, source: std::io::Error },
-    #[error("there is no interface {name} with an address: this machine has {known}")]
-    NoInterface { name: String, known: String },
-    #[error("the network interfaces could not be listed: {0}; give an address by --listen")]
-    Interfaces(#[source] std::io::Error),
-    #[error("the process id cannot be written to {}: {source}", .path.display())]
-    PidFile { path: PathBuf, source: std::io::Error },
-    #[error("the node could not be started again after its lifetime: {0}")]
-    Restart(#[source] std::io::Error),
-    #[error("this program was not called with --nworkers itself: start one process for each worker")]
-    MissingNworkersArg,
-    #[error("a worker's process could not be started: {0}")]
-    StartWorker(#[source] std::io::Error),
-    #[error("{failed} of {count} workers have failed: see their errors above")]
-    WorkersFailed { failed: usize, count: usize },
-}
-
-impl LaunchError {
-    /// True for usage errors.
-    pub(super) fn is_usage(&self) -> bool {
-        matches!(
-            self,
-            LaunchError::ConflictingListenOptions
-                | LaunchError::SharedPort
-                | LaunchError::TooFewPorts(_)
-                | LaunchError::NoInterface { .. }
-                | LaunchError::MissingNworkersArg
-        )
-    }
-}
+/// Parses a whole command line, and returns the options of its node.
+pub(crate) type ParseNodeOptions = fn(Vec<OsString>) -> Result<NodeOptions, clap::Error>;
 
 /// Runs a node, or several workers, until they stop or are interrupted. `matches` and `args` are the arguments from
 /// which the options were parsed.
-pub(super) fn launch(
+pub(crate) fn launch(
     options: &LaunchOptions,
     node: &NodeOptions,
     matches: &ArgMatches,
     args: &[OsString],
+    parse: ParseNodeOptions,
 ) -> Result<(), CliError> {
     let _pid_file = options.pid_file.as_deref().map(PidFile::write).transpose()?;
     if let Some(count) = options.nworkers {
@@ -143,7 +107,7 @@ pub(super) fn launch(
     let limits =
         TimeLimits { death_timeout: options.death_timeout, lifetime, scheduler_timeout: options.scheduler_timeout };
     let exit_reason = match &options.interface {
-        Some(name) => serve::serve(&options_for_interface(name, matches, args)?, limits)?,
+        Some(name) => serve::serve(&options_for_interface(name, matches, args, parse)?, limits)?,
         None => serve::serve(node, limits)?,
     };
     match exit_reason {
@@ -153,15 +117,19 @@ pub(super) fn launch(
 }
 
 /// Reparses a node's options with an interface's addresses appended as `--listen`.
-fn options_for_interface(name: &str, matches: &ArgMatches, args: &[OsString]) -> Result<NodeOptions, CliError> {
+fn options_for_interface(
+    name: &str,
+    matches: &ArgMatches,
+    args: &[OsString],
+    parse: ParseNodeOptions,
+) -> Result<NodeOptions, CliError> {
     if ["listen", "no_listen"].iter().any(|id| matches.value_source(id) == Some(ValueSource::CommandLine)) {
         return Err(LaunchError::ConflictingListenOptions.into());
     }
     let addrs = interface::listen_addrs(name, NodePlacement::of(matches)?.port()?)?;
     let listen = addrs.into_iter().flat_map(|addr| ["--listen".into(), OsString::from(addr)]);
     // The arguments have been parsed once already, and addresses from the system are valid.
-    let (cli, _) = parse_args(args.iter().cloned().chain(listen)).map_err(|_| LaunchError::ConflictingListenOptions)?;
-    Ok(cli.node)
+    Ok(parse(args.iter().cloned().chain(listen).collect()).map_err(|_| LaunchError::ConflictingListenOptions)?)
 }
 
 /// The options that determine a node's role, address and directories.
@@ -256,8 +224,9 @@ fn cores() -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::USAGE;
     use super::*;
+    use crate::error::USAGE;
+    use crate::help::parse_args;
 
     fn placement(args: &[&str]) -> NodePlacement {
         NodePlacement::of(&parse_args(["node", "--config", "/dev/null"].iter().chain(args)).unwrap().1).unwrap()
@@ -321,6 +290,7 @@ mod tests {
     fn interface_with_listen_is_a_usage_error() {
         let args = ["node", "--interface", "lo", "--listen", "127.0.0.1:0"].map(OsString::from);
         let (_, matches) = parse_args(&args).unwrap();
-        assert_eq!(options_for_interface("lo", &matches, &args).unwrap_err().exit_code(), USAGE);
+        let error = options_for_interface("lo", &matches, &args, |args| Ok(parse_args(args)?.0.node)).unwrap_err();
+        assert_eq!(error.exit_code(), USAGE);
     }
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use starling_runtime::whole_file;
 
-use super::LaunchError;
+use crate::error::launch::LaunchError;
 
 /// A file containing this process's PID. It is removed on drop, unless another process has replaced it.
 #[derive(Debug)]

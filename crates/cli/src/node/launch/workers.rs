@@ -12,10 +12,12 @@ use tokio::process::{Child, Command};
 use tokio::sync::broadcast;
 use tokio::task::JoinSet;
 
-use super::super::service_manager::ServiceManager;
-use super::super::signals::{StopSignal, StopSignals, force_stop_hint, forces_stop};
-use super::super::{CliError, block_on, eprint_line};
-use super::LaunchError;
+use crate::error::CliError;
+use crate::error::launch::LaunchError;
+use crate::node::service_manager::ServiceManager;
+use crate::output::print::eprint_line;
+use crate::process::runtime::block_on;
+use crate::process::signals::{StopSignal, StopSignals, force_stop_hint, forces_stop};
 
 /// The keep-alive interval. A worker exits after a minute without a keep-alive.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);

@@ -17,9 +17,11 @@ use tokio::time::timeout;
 
 use self::collector::Collector;
 use self::headers::parse_headers;
-use super::config::{ConfigError, ConfigFile};
-use super::settings::env_override;
-use super::{CliError, eprint_line};
+use crate::config::environment::env_override;
+use crate::config::file::ConfigFile;
+use crate::error::CliError;
+use crate::error::config::ConfigError;
+use crate::output::print::eprint_line;
 
 mod collector;
 mod headers;
@@ -31,7 +33,7 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The options of a node's traces.
 #[derive(Debug, Args)]
-pub(super) struct TraceOptions {
+pub(crate) struct TraceOptions {
     /// Send traces of the tasks to this collector of OpenTelemetry, such as http://localhost:4318, or to `none`. The
     /// environment variable OTEL_EXPORTER_OTLP_ENDPOINT does the same. The default is none.
     #[arg(long, value_name = "URL", value_parser = parse_endpoint)]
@@ -77,11 +79,11 @@ impl Environment {
 }
 
 /// Where a node will send its traces, and with which headers; `None` for no traces.
-pub(super) struct TracePlan(Option<(Url, HeaderMap)>);
+pub(crate) struct TracePlan(Option<(Url, HeaderMap)>);
 
 impl TraceOptions {
     /// The traces of a node with these options.
-    pub(super) fn plan(&self, file: &ConfigFile) -> Result<TracePlan, CliError> {
+    pub(crate) fn plan(&self, file: &ConfigFile) -> Result<TracePlan, CliError> {
         self.plan_with(&Environment::of_process(), file)
     }
 
@@ -119,7 +121,7 @@ fn warn_if_invalid<T>(variable: &str, parsed: Result<T, impl Display>) -> Option
 
 impl TracePlan {
     /// Enables task spans for the nodes of this process, and starts exporting them under this name.
-    pub(super) fn start(self, name: &str) -> TraceExport {
+    pub(crate) fn start(self, name: &str) -> TraceExport {
         let Some((url, headers)) = self.0 else { return TraceExport(None) };
         match Collector::new(url, headers, name.to_owned()) {
             Ok(collector) => {
@@ -136,11 +138,11 @@ impl TracePlan {
 }
 
 /// The task that sends spans, if there is one.
-pub(super) struct TraceExport(Option<JoinHandle<()>>);
+pub(crate) struct TraceExport(Option<JoinHandle<()>>);
 
 impl TraceExport {
     /// Flushes the last spans of a stopped node, with a short timeout.
-    pub(super) async fn finish(self) {
+    pub(crate) async fn finish(self) {
         if let Some(export_task) = self.0 {
             // The queue closes when its last sender is dropped.
             Spans::install(None);

@@ -1,5 +1,5 @@
 use super::*;
-use crate::traces::mock_collector::{HANG_UP, MockCollector};
+use crate::node::traces::mock_collector::{HANG_UP, MockCollector};
 
 const THROTTLED: &str = "429 Too Many Requests\r\nretry-after: 2";
 
