@@ -320,6 +320,9 @@ proptest! {
         let mut damaged = recording.clone();
         let at = at.index(recording.len());
         damaged[at] ^= flip;
+        // No checksum covers the protocol's number, so this would be a valid recording of that release.
+        let protocol = u32::from_le_bytes(damaged[12..16].try_into().unwrap());
+        prop_assume!(!RELEASED_PROTOCOLS.contains(&protocol));
         let (items, error) = read(&damaged);
         prop_assert!(error.is_some(), "the corruption of byte {at} was not detected");
         prop_assert!(all_items.starts_with(&items));
