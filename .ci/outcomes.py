@@ -22,6 +22,12 @@ PYTEST_TOTALS = re.compile(r"^(?:=+ )?(\d+ \w+(?:, \d+ \w+)*) in [\d.]+s\b", re.
 NODEJS_TOTALS = re.compile(r"^(?:#|\N{INFORMATION SOURCE}) (pass|fail) (\d+)$", re.MULTILINE)
 TEST_FAILURE = re.compile(r"^(?: +(?:FAIL|TIMEOUT|SIG[A-Z]+) \[|[.sxX]*[FE][.sxXFE]*(?: +\[ *\d+%\])?$)", re.MULTILINE)
 """A failed test in nextest's output, or in a line of pytest's progress."""
+FAILED_TEST_NAME = re.compile(
+    r"^(?: +(?:FAIL|TIMEOUT|SIG[A-Z]+) \[.*?\] (?:\(.*?\) )?|(?:FAILED|ERROR) (?=\S+\.py))(.+)$", re.MULTILINE
+)
+"""The name in nextest's line for a failed test, or in pytest's short summary."""
+FAILED_TESTS_MAX = 3
+"""The maximum number of failed tests that the summary names for a step."""
 COLOR = re.compile(r"\x1b\[[\d;]*m")
 KINDS = {
     **dict.fromkeys(("passed", "pass"), "passed"),
@@ -53,6 +59,7 @@ class Outcome(NamedTuple):
     skips: list[Skip]
     notices: list[str]
     """The lines of its output that begin with `notice: `."""
+    failed_tests: list[str]
 
     @property
     def verdict(self) -> str:
@@ -85,7 +92,9 @@ def read_outcome(step: Step, status: int, timing: Timing, log: str, records: str
         # Rust's runners count a test that returns early as passed.
         counts["passed"] -= len({skip.where for skip in skips if ".py" not in skip.where})
     has_failed = status != 0 and not (status == SKIPPED_STATUS and skips)
-    return Outcome(step, has_failed, timing, +counts, skips, re.findall(r"^notice: (.*)", log, re.MULTILINE))
+    notices = re.findall(r"^notice: (.*)", log, re.MULTILINE)
+    failed_tests = list(dict.fromkeys(FAILED_TEST_NAME.findall(log))) if has_failed else []
+    return Outcome(step, has_failed, timing, +counts, skips, notices, failed_tests)
 
 
 def shows_failure(unfinished_log: str) -> bool:
@@ -115,6 +124,15 @@ def print_left_out(left_out: Mapping[str, Sequence[Step]]) -> None:
             print(textwrap.fill(names, width=120, initial_indent="  ", subsequent_indent="  ", break_on_hyphens=False))
 
 
+def print_failed_tests(outcomes: Sequence[Outcome]) -> None:
+    """Many CI systems show only the end of a long output, so the summary repeats these names."""
+    lines = []
+    for outcome in outcomes:
+        lines += [f"  {outcome.step.name}: {test}" for test in outcome.failed_tests[:FAILED_TESTS_MAX]]
+    if lines:
+        print("\nFailed tests (target/logs/*.log has all):", *lines, sep="\n")
+
+
 def print_summary(outcomes: Sequence[Outcome], left_out: Mapping[str, Sequence[Step]], seconds: float) -> bool:
     """Returns whether the run passed. If CI is set, a skip fails the run unless `allowed-skips` lists its need."""
     print_times(outcomes)
@@ -130,6 +148,7 @@ def print_summary(outcomes: Sequence[Outcome], left_out: Mapping[str, Sequence[S
     print_left_out(left_out)
     if notices := [f"  {outcome.step.name}: {notice}" for outcome in outcomes for notice in outcome.notices]:
         print("\nNotices:", *notices, sep="\n")
+    print_failed_tests(outcomes)
 
     problems = [outcome.step.name for outcome in outcomes if outcome.has_failed]
     if os.environ.get("CI"):

@@ -117,6 +117,18 @@ def test_the_summary_has_notices_and_what_did_not_run(capsys: pytest.CaptureFixt
     assert [text for text in ("slow: more calls", "(not due):\n  other") if text not in printed] == []
 
 
+def test_the_summary_names_the_failed_tests(capsys: pytest.CaptureFixture[str]) -> None:
+    nextest_line = "        FAIL [   0.012s] ( 3/40) starling-core record::tests::cut"
+    pytest_line = "FAILED tests/test_joins.py::test_left - assert 1 == 2"
+    command = f"echo '{nextest_line}'; echo '{nextest_line}'; echo '{pytest_line}'; exit 1"
+    assert not print_summary(run(Step("unit", "", command)), {}, 0)
+    summary = capsys.readouterr().out.partition("Failed tests")[2]
+    assert summary.splitlines()[1:3] == [
+        "  unit: starling-core record::tests::cut",
+        "  unit: tests/test_joins.py::test_left - assert 1 == 2",
+    ]
+
+
 @pytest.mark.parametrize(
     ("tools", "problems"),
     [
