@@ -28,7 +28,7 @@ const PLACEHOLDER: Probe<'static> = Probe::Placeholder { depth: if cfg!(panic = 
 
 /// A step from a type to one inside it.
 #[derive(Clone, Copy)]
-pub enum Step {
+pub enum ProbeStep {
     /// The element or variant at this position. A map has its key at 0 and its value at 1.
     Child(usize),
     /// The field that has the name at this index.
@@ -88,17 +88,17 @@ impl Finding {
         self.discovery.into_inner()
     }
 
-    /// The outcome of [`Step::Identify`]. It is equal for all identifiers of one field or variant.
+    /// The outcome of [`ProbeStep::Identify`]. It is equal for all identifiers of one field or variant.
     pub(crate) fn meaning(self) -> Option<u64> {
         self.meaning.into_inner()
     }
 }
 
 /// [`probe`] for one type.
-pub type ProbeFn = fn(&[Step]) -> Finding;
+pub type ProbeFn = fn(&[ProbeStep]) -> Finding;
 
 /// Follows a path into `T`.
-pub fn probe<T: DeserializeOwned>(path: &[Step]) -> Finding {
+pub fn probe<T: DeserializeOwned>(path: &[ProbeStep]) -> Finding {
     let finding = Finding::default();
     // A custom impl may panic on a placeholder.
     let _ = catch_unwind(AssertUnwindSafe(|| drop(T::deserialize(Probe::Follow { path, finding: &finding }))));
@@ -117,7 +117,7 @@ impl de::Error for ProbeEnded {
 
 #[derive(Clone, Copy)]
 enum Probe<'a> {
-    Follow { path: &'a [Step], finding: &'a Finding },
+    Follow { path: &'a [ProbeStep], finding: &'a Finding },
     Placeholder { depth: u32 },
 }
 
@@ -127,7 +127,7 @@ impl<'a> Probe<'a> {
         self,
         identity: Option<Identity>,
         shape: &dyn Fn() -> Shape,
-    ) -> Result<(Option<Step>, Probe<'a>), ProbeEnded> {
+    ) -> Result<(Option<ProbeStep>, Probe<'a>), ProbeEnded> {
         self.enter_with_names(identity, &[], shape)
     }
 
@@ -136,7 +136,7 @@ impl<'a> Probe<'a> {
         identity: Option<Identity>,
         names: &'static [&'static str],
         shape: &dyn Fn() -> Shape,
-    ) -> Result<(Option<Step>, Probe<'a>), ProbeEnded> {
+    ) -> Result<(Option<ProbeStep>, Probe<'a>), ProbeEnded> {
         match self {
             Probe::Follow { path: [], finding } => {
                 finding.discovery.get_or_init(|| Discovery { shape: shape(), identity, names });
@@ -183,7 +183,7 @@ impl<'a> Probe<'a> {
         visitor: V,
     ) -> Result<V::Value, ProbeEnded> {
         match self.enter_with_names(identity, fields, &|| Shape::Struct(to_strings(fields)))? {
-            (step @ Some(Step::Field(_) | Step::Identify(_)), value) => {
+            (step @ Some(ProbeStep::Field(_) | ProbeStep::Identify(_)), value) => {
                 visitor.visit_map(Field { step, names: fields, value })
             }
             (step, inner) => visitor.visit_seq(Elements::new(step, inner, fields.len())),
@@ -314,12 +314,12 @@ struct Elements<'a> {
 }
 
 impl<'a> Elements<'a> {
-    fn new(step: Option<Step>, inner: Probe<'a>, len: usize) -> Elements<'a> {
+    fn new(step: Option<ProbeStep>, inner: Probe<'a>, len: usize) -> Elements<'a> {
         match step {
-            Some(Step::Child(position) | Step::Field(position)) => {
+            Some(ProbeStep::Child(position) | ProbeStep::Field(position)) => {
                 Elements { placeholders: position, placeholder: PLACEHOLDER, last: Some(inner) }
             }
-            Some(Step::Identify(_)) | None => Elements { placeholders: len, placeholder: inner, last: None },
+            Some(ProbeStep::Identify(_)) | None => Elements { placeholders: len, placeholder: inner, last: None },
         }
     }
 }
@@ -337,7 +337,7 @@ impl<'de> SeqAccess<'de> for Elements<'_> {
 /// A struct with only one of its fields.
 struct Field<'a> {
     /// Taken by the first key.
-    step: Option<Step>,
+    step: Option<ProbeStep>,
     names: &'static [&'static str],
     value: Probe<'a>,
 }
@@ -347,9 +347,9 @@ impl<'de> MapAccess<'de> for Field<'_> {
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, ProbeEnded> {
         match self.step.take() {
-            Some(Step::Field(index)) => seed.deserialize(name_at(self.names, index)?).map(Some),
-            Some(Step::Identify(identifier)) => Err(self.value.identify(seed, identifier, self.names)),
-            Some(Step::Child(_)) | None => Ok(None),
+            Some(ProbeStep::Field(index)) => seed.deserialize(name_at(self.names, index)?).map(Some),
+            Some(ProbeStep::Identify(identifier)) => Err(self.value.identify(seed, identifier, self.names)),
+            Some(ProbeStep::Child(_)) | None => Ok(None),
         }
     }
 
@@ -360,7 +360,7 @@ impl<'de> MapAccess<'de> for Field<'_> {
 
 /// A map with one entry if there is a step, and otherwise an empty one.
 struct Entry<'a> {
-    step: Option<Step>,
+    step: Option<ProbeStep>,
     inner: Probe<'a>,
 }
 
@@ -368,7 +368,8 @@ impl<'de> MapAccess<'de> for Entry<'_> {
     type Error = ProbeEnded;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, ProbeEnded> {
-        let key = self.step.take().map(|step| if matches!(step, Step::Child(0)) { self.inner } else { PLACEHOLDER });
+        let key =
+            self.step.take().map(|step| if matches!(step, ProbeStep::Child(0)) { self.inner } else { PLACEHOLDER });
         key.map(|key| seed.deserialize(key)).transpose()
     }
 
@@ -382,7 +383,7 @@ impl<'de> MapAccess<'de> for Entry<'_> {
         value: V,
     ) -> Result<Option<(K::Value, V::Value)>, ProbeEnded> {
         match self.step.take() {
-            Some(Step::Child(0)) => key.deserialize(self.inner).and(Err(ProbeEnded)),
+            Some(ProbeStep::Child(0)) => key.deserialize(self.inner).and(Err(ProbeEnded)),
             Some(_) => value.deserialize(self.inner).and(Err(ProbeEnded)),
             None => Ok(None),
         }
@@ -390,7 +391,7 @@ impl<'de> MapAccess<'de> for Entry<'_> {
 }
 
 struct Variant<'a> {
-    step: Option<Step>,
+    step: Option<ProbeStep>,
     names: &'static [&'static str],
     content: Probe<'a>,
 }
@@ -401,9 +402,9 @@ impl<'de, 'a> EnumAccess<'de> for Variant<'a> {
 
     fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, Probe<'a>), ProbeEnded> {
         let position = match self.step {
-            Some(Step::Identify(identifier)) => return Err(self.content.identify(seed, identifier, self.names)),
-            Some(Step::Child(position)) => position as u32,
-            Some(Step::Field(_)) | None => 0,
+            Some(ProbeStep::Identify(identifier)) => return Err(self.content.identify(seed, identifier, self.names)),
+            Some(ProbeStep::Child(position)) => position as u32,
+            Some(ProbeStep::Field(_)) | None => 0,
         };
         Ok((seed.deserialize(U32Deserializer::<ProbeEnded>::new(position))?, self.content))
     }

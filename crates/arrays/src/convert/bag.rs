@@ -2,7 +2,7 @@
 
 use starling_bag::Bag;
 use starling_core::failure::FailureCause;
-use starling_kernels::copy::{Piece, Target, assemble};
+use starling_kernels::copy::{AxisTarget, Piece, assemble};
 use starling_kernels::{Chunk, DType, Dims, Element, Scalar, with_element};
 use starling_macros::task;
 use starling_runtime::task::items::{Buckets, ItemBlock};
@@ -176,8 +176,8 @@ fn join_blocks(items: &Buckets, dtype: DType) -> Result<AnyBlock, ArrayError> {
                     pieces.last().map_or(&[][..], |piece: &Piece| piece.chunk.shape())
                 )));
             }
-            let mut to = vec![Target::From(0); shape.len()];
-            to[0] = Target::From(shape[0]);
+            let mut to = vec![AxisTarget::From(0); shape.len()];
+            to[0] = AxisTarget::From(shape[0]);
             shape[0] += chunk.shape()[0];
             pieces.push(Piece { chunk, to });
         }

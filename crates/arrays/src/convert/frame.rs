@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use starling_client::Cluster;
 use starling_frame_common::outputs::{batches, output_of};
 use starling_frame_common::{FrameError, FrameOf, QueryEngine};
-use starling_kernels::copy::{Piece, Target, assemble};
+use starling_kernels::copy::{AxisTarget, Piece, assemble};
 use starling_kernels::{Chunk, DType, Dims, Element, Scalar};
 use starling_macros::task;
 use starling_runtime::parts::Parts;
@@ -213,10 +213,10 @@ fn block_of_table(output: &Parts, dtype: DType, nulls: Nulls, width: Option<usiz
             let mut chunk = column_to_chunk(column, dtype, nulls).map_err(|reason| {
                 ArrayError::Data(format!("column {:?}: {reason}", batch.schema_ref().field(column_index).name()))
             })?;
-            let mut to = vec![Target::From(rows)];
+            let mut to = vec![AxisTarget::From(rows)];
             if width.is_some() {
                 chunk = chunk.with_axis(1)?;
-                to.push(Target::From(column_index));
+                to.push(AxisTarget::From(column_index));
             }
             pieces.push(Piece { chunk, to });
         }

@@ -5,7 +5,7 @@ mod layout;
 #[cfg(test)]
 mod tests;
 
-use starling_kernels::copy::{Piece, Target, assemble};
+use starling_kernels::copy::{AxisTarget, Piece, assemble};
 use starling_kernels::{Chunk, Dims, Scalar};
 
 use self::elements::{format_elements, format_scalar};
@@ -69,7 +69,7 @@ impl AnyArray {
         let chunks = chunks_of(&arrays).await?;
         let pieces = corners.iter().zip(chunks).map(|((_, offsets), chunk)| Piece {
             chunk,
-            to: offsets.iter().map(|start| Target::From(*start)).collect(),
+            to: offsets.iter().map(|start| AxisTarget::From(*start)).collect(),
         });
         let shape = self.shape();
         let shape: Dims = shape

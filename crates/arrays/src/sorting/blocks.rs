@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use starling_client::Cluster;
-use starling_kernels::copy::{Piece, Target, assemble};
+use starling_kernels::copy::{AxisTarget, Piece, assemble};
 use starling_kernels::{Chunk, DType, Dims, KernelError, Scalar};
 use starling_macros::task;
 use starling_runtime::task::Future;
@@ -128,7 +128,7 @@ pub(crate) fn concatenate_chunks(chunks: &[&Chunk], axis: usize) -> Result<Chunk
     let mut end = 0;
     let mut pieces = Vec::with_capacity(chunks.len());
     for chunk in chunks {
-        let to = (0..axes).map(|other_axis| Target::From(if other_axis == axis { end } else { 0 })).collect();
+        let to = (0..axes).map(|other_axis| AxisTarget::From(if other_axis == axis { end } else { 0 })).collect();
         pieces.push(Piece { chunk: Chunk::clone(chunk), to });
         end += chunk.shape().get(axis).copied().ok_or(KernelError::Axis { axis, axes })?;
     }

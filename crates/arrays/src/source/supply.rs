@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 use starling_kernels::chunk::dense_strides;
-use starling_kernels::copy::{Piece, Target, assemble};
+use starling_kernels::copy::{AxisTarget, Piece, assemble};
 use starling_kernels::{Chunk, DType, Dims, Kernel, KernelError, Operand, Program, Scalar, Src, random};
 use starling_runtime::value::CodecError;
 
@@ -222,20 +222,20 @@ impl<'a> Supply<'a> {
             SourceKind::Fused(fused) => self.fused(fused, area),
             SourceKind::Arranged { input, axes, fill } => {
                 let found = area.iter().zip(axes).map(|(indices, origin)| indices.map_through(origin));
-                let (base, positions): (Area, Vec<Option<Target>>) = found.unzip();
+                let (base, positions): (Area, Vec<Option<AxisTarget>>) = found.unzip();
                 let shape = lens(area);
                 if volume(&base) == 0 {
                     return Ok(Chunk::full(&shape, fill.cast(source.dtype)));
                 }
                 let chunk = self.fetch(input, &base)?;
-                let to = positions.into_iter().map(|to| to.unwrap_or(Target::From(0))).collect();
+                let to = positions.into_iter().map(|to| to.unwrap_or(AxisTarget::From(0))).collect();
                 Ok(assemble(source.dtype, &shape, *fill, &[Piece { chunk, to }])?)
             }
             SourceKind::Concat { inputs, axis, cuts: chunks } => {
                 let axis = usize::from(*axis);
                 let piece = |part: BlockPart| {
                     let input = inputs.get(part.block).ok_or(SourceError::Missing(part.block))?;
-                    let mut to = vec![Target::From(0); area.len()];
+                    let mut to = vec![AxisTarget::From(0); area.len()];
                     to[axis] = part.to;
                     Ok(Piece { chunk: self.fetch(input, &with_selection(area, axis, part.from))?, to })
                 };
@@ -248,7 +248,7 @@ impl<'a> Supply<'a> {
                 let mut end = 0;
                 let piece = |area: Area| {
                     let len = volume(&area);
-                    let to = vec![Target::From(end)];
+                    let to = vec![AxisTarget::From(end)];
                     end += len;
                     Ok(Piece { chunk: self.fetch(input, &area)?.reshaped(&[len])?, to })
                 };

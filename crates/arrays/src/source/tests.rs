@@ -1,6 +1,6 @@
 //! Compares run-based selections, and their mapping to blocks, with explicit index lists.
 
-use starling_kernels::copy::Target;
+use starling_kernels::copy::AxisTarget;
 
 use super::selection::{AxisSelection, Origin, positions_in, to_base, union};
 use crate::axis_map::{AxisMap, AxisRun};
@@ -40,10 +40,10 @@ fn to_list(indices: &AxisSelection) -> Vec<usize> {
     indices.iter().collect()
 }
 
-fn positions(target: &Target, len: usize) -> Vec<usize> {
+fn positions(target: &AxisTarget, len: usize) -> Vec<usize> {
     match target {
-        Target::From(start) => (*start..start + len).collect(),
-        Target::List(positions) => positions.to_vec(),
+        AxisTarget::From(start) => (*start..start + len).collect(),
+        AxisTarget::List(positions) => positions.to_vec(),
     }
 }
 

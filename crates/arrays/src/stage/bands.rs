@@ -1,7 +1,7 @@
 //! Cache blocking: computes a block in bands, so that intermediate results, such as those of repeated stencil sweeps,
 //! stay in the CPU cache until they are read.
 
-use starling_kernels::copy::{Piece, Target, assemble};
+use starling_kernels::copy::{AxisTarget, Piece, assemble};
 use starling_kernels::{Chunk, KernelError, Scalar};
 use starling_runtime::executor::stop_if_cancelled;
 
@@ -24,7 +24,7 @@ pub(crate) struct Band {
     area: Area,
     demand: Demand,
     /// The first index within the block along each axis.
-    to: Vec<Target>,
+    to: Vec<AxisTarget>,
 }
 
 impl Stage {
@@ -68,8 +68,8 @@ impl Stage {
             let mut band_spans = spans.clone();
             band_spans[axis] = Span { start: start + from, len: width.min(len - from) };
             let area = area_of(&band_spans);
-            let mut to = vec![Target::From(0); spans.len()];
-            to[axis] = Target::From(from);
+            let mut to = vec![AxisTarget::From(0); spans.len()];
+            to[axis] = AxisTarget::From(from);
             Band { demand: Demand::of(&self.sources, [(root, area.clone())]), area, to }
         };
         Some((0..len).step_by(width).map(band).collect())

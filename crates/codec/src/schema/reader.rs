@@ -5,7 +5,7 @@ use std::collections::{HashMap, VecDeque};
 use super::Node;
 use super::built_in::is_built_in;
 use crate::layout::Kind;
-use crate::probe::{DEPTH_MAX, Discovery, ELEMENTS_MAX, Identifier, NODES_MAX, ProbeFn, Shape, Step};
+use crate::probe::{DEPTH_MAX, Discovery, ELEMENTS_MAX, Identifier, NODES_MAX, ProbeFn, ProbeStep, Shape};
 
 /// A longer tuple is unknown.
 const TUPLE_LENGTH_MAX: usize = 256;
@@ -31,12 +31,12 @@ struct Reader {
 /// A node whose children are not read yet.
 struct PendingNode {
     index: usize,
-    path: Vec<Step>,
+    path: Vec<ProbeStep>,
 }
 
 impl Reader {
     /// Adds the type at the end of a path, and returns its index.
-    fn add(&mut self, path: Vec<Step>) -> Option<u32> {
+    fn add(&mut self, path: Vec<ProbeStep>) -> Option<u32> {
         let discovery = (self.probe)(&path).discovery()?;
         if let Some(index) = self.indices.get(&discovery) {
             return Some(*index);
@@ -79,16 +79,17 @@ impl Reader {
             let mut follow = |step| self.add([&path[..], &[step]].concat());
             // A name needs no placeholders for the earlier fields. But only the position shows that the tag of an
             // adjacently tagged enum is one that postcard cannot read.
-            let by_name = if kind == Kind::Struct && position > 0 { follow(Step::Field(name_index)) } else { None };
-            let child = by_name.or_else(|| follow(Step::Child(position)));
+            let by_name =
+                if kind == Kind::Struct && position > 0 { follow(ProbeStep::Field(name_index)) } else { None };
+            let child = by_name.or_else(|| follow(ProbeStep::Child(position)));
             self.nodes[*index].children[position] = child;
             name_index += names.get(position).map_or(0, |aliases| aliases.len());
         }
     }
 
     /// Serde lists aliases among the names of fields and variants. The type's own visitor tells which mean the same.
-    fn group_aliases(&self, path: &[Step], names: &'static [&'static str]) -> Vec<&'static [&'static str]> {
-        let identify = |identifier| (self.probe)(&[path, &[Step::Identify(identifier)]].concat()).meaning();
+    fn group_aliases(&self, path: &[ProbeStep], names: &'static [&'static str]) -> Vec<&'static [&'static str]> {
+        let identify = |identifier| (self.probe)(&[path, &[ProbeStep::Identify(identifier)]].concat()).meaning();
         let meanings: Vec<Option<u64>> = (0..names.len()).map(|index| identify(Identifier::Name(index))).collect();
         let (mut groups, mut rest) = (Vec::new(), names);
         for aliases in meanings.chunk_by(|left, right| left.is_some() && left == right) {

@@ -121,8 +121,8 @@ fn assemble_positions_pieces_and_the_last_one_wins() {
                 let count = rng.below(len + 1);
                 piece_shape.push(count);
                 to.push(match rng.below(2) * lists {
-                    0 => Target::From(rng.below(len - count + 1)),
-                    _ => Target::List((0..count).map(|_| rng.below(*len)).collect()),
+                    0 => AxisTarget::From(rng.below(len - count + 1)),
+                    _ => AxisTarget::List((0..count).map(|_| rng.below(*len)).collect()),
                 });
             }
             let chunk = match axes {
@@ -134,8 +134,8 @@ fn assemble_positions_pieces_and_the_last_one_wins() {
                 let flat_index = shape.iter().enumerate().fold(0, |flat_index, (axis, len)| {
                     flat_index * len
                         + match &piece.to[axis] {
-                            Target::From(start) => start + index[axis],
-                            Target::List(indices) => indices[index[axis]],
+                            AxisTarget::From(start) => start + index[axis],
+                            AxisTarget::List(indices) => indices[index[axis]],
                         }
                 });
                 expected[flat_index] = piece.chunk.get(&index).unwrap();
@@ -150,7 +150,7 @@ fn assemble_positions_pieces_and_the_last_one_wins() {
 #[test]
 fn a_piece_that_is_the_whole_block_is_not_copied() {
     let chunk = Chunk::new::<f64>(&[2, 2], vec![1.0, 2.0, 3.0, 4.0]).unwrap();
-    let piece = Piece { chunk: chunk.clone(), to: vec![Target::From(0), Target::From(0)] };
+    let piece = Piece { chunk: chunk.clone(), to: vec![AxisTarget::From(0), AxisTarget::From(0)] };
     let block = assemble(DType::Float64, &[2, 2], Scalar::new(0.0), &[piece]).unwrap();
     assert_eq!(block.buffer::<f64>().unwrap().as_ptr(), chunk.buffer::<f64>().unwrap().as_ptr());
 }
@@ -159,7 +159,7 @@ fn a_piece_that_is_the_whole_block_is_not_copied() {
 fn an_empty_block_is_empty_for_any_number_of_pieces() {
     let piece = |start| Piece {
         chunk: Chunk::new::<f64>(&[1, 0], Vec::new()).unwrap(),
-        to: vec![Target::From(start), Target::From(0)],
+        to: vec![AxisTarget::From(start), AxisTarget::From(0)],
     };
     let block = assemble(DType::Float64, &[2, 0], Scalar::new(0.0), &[piece(0), piece(1)]).unwrap();
     assert_eq!(block.shape(), [2, 0]);
@@ -168,15 +168,15 @@ fn an_empty_block_is_empty_for_any_number_of_pieces() {
 #[test]
 fn pieces_outside_of_the_block_are_refused() {
     let chunk = Chunk::new::<i64>(&[2], vec![1, 2]).unwrap();
-    let attempt = |dtype, shape: &[usize], to: Vec<Target>| {
+    let attempt = |dtype, shape: &[usize], to: Vec<AxisTarget>| {
         assemble(dtype, shape, Scalar::new(0_i64), &[Piece { chunk: chunk.clone(), to }]).unwrap_err()
     };
     let outside = KernelError::Index { index: 3, axis: 0, len: 3 };
-    assert_eq!(attempt(DType::Int64, &[3], vec![Target::From(2)]), outside);
-    assert_eq!(attempt(DType::Int64, &[3], vec![Target::List(Arc::new([0, 3]))]), outside);
-    assert!(matches!(attempt(DType::Int64, &[3], vec![Target::List(Arc::new([0]))]), KernelError::Argument(_)));
-    assert!(matches!(attempt(DType::Int64, &[3, 3], vec![Target::From(0)]), KernelError::Argument(_)));
-    assert!(matches!(attempt(DType::Float64, &[3], vec![Target::From(0)]), KernelError::DType { .. }));
+    assert_eq!(attempt(DType::Int64, &[3], vec![AxisTarget::From(2)]), outside);
+    assert_eq!(attempt(DType::Int64, &[3], vec![AxisTarget::List(Arc::new([0, 3]))]), outside);
+    assert!(matches!(attempt(DType::Int64, &[3], vec![AxisTarget::List(Arc::new([0]))]), KernelError::Argument(_)));
+    assert!(matches!(attempt(DType::Int64, &[3, 3], vec![AxisTarget::From(0)]), KernelError::Argument(_)));
+    assert!(matches!(attempt(DType::Float64, &[3], vec![AxisTarget::From(0)]), KernelError::DType { .. }));
     assert!(assemble(DType::Int64, &[usize::MAX, 2], Scalar::new(0_i64), &[]).is_err());
 }
 

@@ -17,7 +17,7 @@ use crate::{Chunk, Complex32, Complex64, DType, Dims, Element, KernelError, Scal
 /// The destination indices of a piece along one axis of the block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::exhaustive_enums)]
-pub enum Target {
+pub enum AxisTarget {
     /// Consecutive indices, starting at this one.
     From(usize),
     /// One index per element of the piece. If an index is repeated, the last element wins.
@@ -31,7 +31,7 @@ pub struct Piece {
     /// The elements.
     pub chunk: Chunk,
     /// The destination indices along each axis.
-    pub to: Vec<Target>,
+    pub to: Vec<AxisTarget>,
 }
 
 /// Maps a stored type to the type of the same size and alignment that it is copied as.
@@ -319,7 +319,7 @@ pub fn assemble(dtype: DType, shape: &[usize], fill: Scalar, pieces: &[Piece]) -
     }
     if let [piece] = pieces
         && piece.chunk.shape() == shape
-        && piece.to.iter().all(|target| *target == Target::From(0))
+        && piece.to.iter().all(|target| *target == AxisTarget::From(0))
     {
         return Ok(piece.chunk.clone());
     }
@@ -355,11 +355,11 @@ impl Piece {
         }
         for (axis, (target, len)) in self.to.iter().zip(shape).enumerate() {
             let out_of_bounds = match target {
-                Target::From(start) => {
+                AxisTarget::From(start) => {
                     let end = start.saturating_add(piece_shape[axis]);
                     (piece_shape[axis] > 0 && end > *len).then(|| end - 1)
                 }
-                Target::List(indices) if indices.len() != piece_shape[axis] => {
+                AxisTarget::List(indices) if indices.len() != piece_shape[axis] => {
                     let message = format!(
                         "{} indices do not fit {} elements along axis {axis}",
                         indices.len(),
@@ -367,7 +367,7 @@ impl Piece {
                     );
                     return Err(KernelError::Argument(message));
                 }
-                Target::List(indices) => indices.iter().copied().find(|index| index >= len),
+                AxisTarget::List(indices) => indices.iter().copied().find(|index| index >= len),
             };
             if let Some(index) = out_of_bounds {
                 return Err(KernelError::Index { index: index as i64, axis, len: *len });
@@ -386,11 +386,11 @@ impl Piece {
         let mut first = 0;
         let axes = self.to.iter().enumerate().map(|(axis, target)| {
             let to = match target {
-                Target::From(start) => {
+                AxisTarget::From(start) => {
                     first += start * strides[axis] as usize;
                     AxisOffsets::Stride(strides[axis])
                 }
-                Target::List(indices) => AxisOffsets::List(indices, strides[axis]),
+                AxisTarget::List(indices) => AxisOffsets::List(indices, strides[axis]),
             };
             CopyAxis { len: self.chunk.shape()[axis], from: AxisOffsets::Stride(self.chunk.strides()[axis]), to }
         });

@@ -6,7 +6,7 @@ use std::iter::repeat_n;
 use bytemuck::{Pod, cast, cast_slice, cast_vec};
 use smallvec::SmallVec;
 
-use super::{AxisOffsets, BitCopy, CopyAxis, CopyPlan, Piece, Target, append};
+use super::{AxisOffsets, AxisTarget, BitCopy, CopyAxis, CopyPlan, Piece, append};
 use crate::chunk::{Dims, dense_strides};
 use crate::{Element, KernelError, Strides};
 
@@ -50,7 +50,8 @@ pub(super) fn assemble_single_pass<T: Element<Stored: BitCopy>>(
     let mut layouts = SmallVec::new();
     let mut active: SmallVec<[ActivePiece; 4]> = SmallVec::new();
     for piece in pieces {
-        let starts = piece.to.iter().map(|target| if let Target::From(start) = target { Some(*start) } else { None });
+        let starts =
+            piece.to.iter().map(|target| if let AxisTarget::From(start) = target { Some(*start) } else { None });
         let Some(starts) = starts.collect::<Option<Dims>>() else { return Ok(None) };
         let layout: PieceLayout<'_, <T::Stored as BitCopy>::As> = PieceLayout {
             source: cast_slice(piece.chunk.buffer::<T>()?),

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use starling_codec::probe::{DEPTH_MAX, Discovery, ELEMENTS_MAX, NODES_MAX, ProbeFn, Shape, Step, probe};
+use starling_codec::probe::{DEPTH_MAX, Discovery, ELEMENTS_MAX, NODES_MAX, ProbeFn, ProbeStep, Shape, probe};
 
 use crate::protocol::message::RemoteMessage;
 
@@ -101,12 +101,12 @@ struct LayoutReader {
     /// The indices of the primitive and named types.
     indices: HashMap<Discovery, u32>,
     /// The nodes whose children are not read yet, with their paths.
-    pending: VecDeque<(usize, Vec<Step>)>,
+    pending: VecDeque<(usize, Vec<ProbeStep>)>,
 }
 
 impl LayoutReader {
     /// Adds the type at the end of a path, and returns its index.
-    fn add(&mut self, probe: ProbeFn, path: Vec<Step>) -> Option<u32> {
+    fn add(&mut self, probe: ProbeFn, path: Vec<ProbeStep>) -> Option<u32> {
         let discovery = probe(&path).discovery()?;
         if let Some(index) = self.indices.get(&discovery) {
             return Some(*index);
@@ -135,8 +135,8 @@ impl Layout {
             let shape = reader.layout.nodes[index].shape.clone();
             for position in 0..child_count(&shape) {
                 let mut follow = |step| reader.add(probe, [&path[..], &[step]].concat());
-                let field = if matches!(shape, Shape::Struct(_)) { follow(Step::Field(position)) } else { None };
-                let child = field.or_else(|| follow(Step::Child(position)));
+                let field = if matches!(shape, Shape::Struct(_)) { follow(ProbeStep::Field(position)) } else { None };
+                let child = field.or_else(|| follow(ProbeStep::Child(position)));
                 reader.layout.nodes[index].children.push(child);
             }
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use starling_files::plain::is_url;
-use starling_kernels::copy::{Piece, Target, assemble};
+use starling_kernels::copy::{AxisTarget, Piece, assemble};
 use starling_kernels::{Chunk, Dims, KernelError, Scalar};
 use starling_macros::task;
 use zarrs::array::ArrayBytes;
@@ -219,7 +219,7 @@ impl ChunkWriter {
             chunk = chunk.select(axis, span.start, 1, span.len)?;
         }
         let zero = Scalar::new(false).cast(block.dtype());
-        let to = vec![Target::From(0); region.len()];
+        let to = vec![AxisTarget::From(0); region.len()];
         assemble(block.dtype(), &self.chunk, zero, &[Piece { chunk, to }])
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
-use starling_kernels::copy::{Target, take};
+use starling_kernels::copy::{AxisTarget, take};
 use starling_kernels::{Chunk, Dims, KernelError};
 
 use crate::axis_map::AxisMap;
@@ -33,7 +33,7 @@ pub(crate) struct BlockPart {
     /// The indices in the block.
     pub(crate) from: AxisSelection,
     /// The positions within the selection.
-    pub(crate) to: Target,
+    pub(crate) to: AxisTarget,
 }
 
 /// The parts of one axis.
@@ -93,10 +93,10 @@ fn count_in_span(run: &StridedRange, position: usize, span: Span) -> usize {
 }
 
 /// Converts positions to a copy target, which is a list only if they are not consecutive.
-fn target(positions: &AxisSelection) -> Target {
+fn target(positions: &AxisSelection) -> AxisTarget {
     match positions.single() {
-        Some(run) if run.step == 1 => Target::From(run.start),
-        _ => Target::List(positions.iter().collect()),
+        Some(run) if run.step == 1 => AxisTarget::From(run.start),
+        _ => AxisTarget::List(positions.iter().collect()),
     }
 }
 
@@ -188,7 +188,7 @@ impl AxisSelection {
     }
 
     /// Maps the indices through `origin`. Also returns the positions of the mapped ones, or `None` if all are mapped.
-    pub(crate) fn map_through(&self, origin: &Origin) -> (AxisSelection, Option<Target>) {
+    pub(crate) fn map_through(&self, origin: &Origin) -> (AxisSelection, Option<AxisTarget>) {
         let runs = match origin {
             Origin::Same => return (self.clone(), None),
             Origin::List(indices) => {
@@ -258,7 +258,7 @@ impl AxisSelection {
     pub(super) fn by_run(&self) -> Parts {
         let mut position = 0;
         let part = |(run_index, run): (usize, &StridedRange)| {
-            let to = Target::From(position);
+            let to = AxisTarget::From(position);
             position += run.len;
             BlockPart { block: run_index, from: AxisSelection(smallvec![*run]), to }
         };

@@ -18,7 +18,7 @@ pub(super) struct Plan {
     pub(super) reduced_axes: u64,
     pub(super) arrays: Vec<Array>,
     /// The last one has the result.
-    pub(super) steps: Vec<Step>,
+    pub(super) steps: Vec<PassStep>,
     pub(super) sink: Sink,
 }
 
@@ -30,7 +30,7 @@ pub(super) struct Array {
     pub(super) strides: Vec<isize>,
 }
 
-pub(super) struct Step {
+pub(super) struct PassStep {
     pub(super) operation: Operation,
     /// The numbers of earlier steps.
     pub(super) inputs: Vec<usize>,
@@ -147,7 +147,7 @@ impl Words<'_> {
         (0..self.index()?).map(|_| item(self)).collect()
     }
 
-    fn step(&mut self) -> Option<Step> {
+    fn step(&mut self) -> Option<PassStep> {
         let (kind, inputs) = (*Type::ALL.get(self.index()?)?, self.list(Words::index)?);
         let operation = match (self.next()?, inputs.len()) {
             (0, 0) => Operation::Load { array: self.index()? },
@@ -161,7 +161,7 @@ impl Words<'_> {
             (3, 3) => Operation::Select,
             _ => return None,
         };
-        Some(Step { operation, inputs, kind })
+        Some(PassStep { operation, inputs, kind })
     }
 
     fn output(&mut self) -> Option<Option<Output>> {
