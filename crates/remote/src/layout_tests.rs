@@ -3,10 +3,10 @@
 use starling_core::wire::PROTOCOL_VERSION;
 use starling_testing::layouts::{assert_layouts, layout_of};
 
-use crate::addresses::route;
 use crate::deadlock::graph;
 use crate::hosting::snapshots;
 use crate::protocol::{layout, wire};
+use crate::routing::route;
 
 #[test]
 fn messages_keep_their_layouts() {

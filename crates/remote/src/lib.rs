@@ -16,46 +16,48 @@
 //! Every message is in one of four states, which the sender can observe: rejected with an error, in flight and counted
 //! in the window, handled and credited back, or lost. The next use of the address reports a loss.
 
-// The folders follow a message, and each imports only from those below it:
+// The parts follow a message, and each imports only from those below it:
 //
-//   addresses   where a program sends a message, and how it finds the actor
-//   actors      the node's actor system, which owns the next two, and serves the links of other nodes
-//   links       the way to an actor of another node
-//   hosting     the actors of this node, with the windows of their senders
-//   mailbox     the envelope, the handler, and the answer
-//   deadlock    the waits of handlers for each other
-//   flow        queues and windows that both ends of a link use
-//   protocol    what travels
+//   naming                   how a program gets an address
+//   group, addr, recipient   the addresses. Their paths must stay, since the name of a generic actor's type has them.
+//   routing                  where the actor is, and the ways to send to it
+//   actors                   the node's actor system, which owns the next two, and serves the links of other nodes
+//   links                    the way to an actor of another node
+//   hosting                  the actors of this node, with the windows of their senders
+//   mailbox                  the envelope, the handler, and the answer
+//   deadlock                 the waits of handlers for each other
+//   flow                     queues and windows that both ends of a link use
+//   protocol                 what travels
 
 // Programs can name this crate's public types, so new ones must be able to grow.
 #![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 
 mod actors;
-mod addresses;
+mod addr;
 mod deadlock;
 mod error;
 mod flow;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
+mod group;
 mod hosting;
 #[cfg(test)]
 mod layout_tests;
 mod links;
 mod mailbox;
+mod naming;
 mod protocol;
+mod recipient;
+mod routing;
 #[cfg(test)]
 mod tests;
 
 #[doc(hidden)]
 pub use actors::draining::ExemptHandler;
 pub use actors::{Actors, Directory, TaskHost};
-pub use addresses::addr::{Asking, RemoteAddr};
-pub use addresses::group::{Broadcast, Group};
-#[doc(hidden)]
-pub use addresses::on_demand::MAILBOX_CAPACITY;
-pub use addresses::on_demand::StartError;
-pub use addresses::recipient::{RecipientRequest, RemoteRecipient};
+pub use addr::{Asking, RemoteAddr};
 pub use error::{Refused, RegisterError, RemoteError};
+pub use group::{Broadcast, Group};
 #[doc(hidden)]
 pub use hosting::draining::DrainDeadlines;
 pub use hosting::snapshots::{SNAPSHOT_BYTES_MAX, SNAPSHOTS_BYTES_MAX, Snapshot};
@@ -66,9 +68,13 @@ pub use mailbox::end_observer::contain_panic;
 pub use mailbox::metrics::{ActorMetrics, HandlingTimes};
 #[doc(hidden)]
 pub use mailbox::turns::share_thread;
+#[doc(hidden)]
+pub use naming::on_demand::MAILBOX_CAPACITY;
+pub use naming::on_demand::StartError;
 pub use protocol::end_reason::{EndReason, Ended};
 pub use protocol::message::{MessageDef, RemoteMessage};
 pub use protocol::wire::{MESSAGE_BYTES_MAX, NAME_BYTES_MAX, Version};
+pub use recipient::{RecipientRequest, RemoteRecipient};
 pub use starling_core::directory::Holder;
 pub use starling_macros::RemoteMessage;
 

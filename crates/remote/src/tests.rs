@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate as starling_remote;
 use crate::RemoteMessage;
 use crate::actors::Actors;
-use crate::addresses::addr::RemoteAddr;
+use crate::addr::RemoteAddr;
 use crate::error::RemoteError;
 use crate::flow::tells::LostTells;
 use crate::protocol::message::MessageDef;

@@ -1,4 +1,4 @@
-//! The subcommands. Only the command line imports them.
+//! The subcommands. The shared parts never import them.
 
 pub(crate) mod access;
 pub(crate) mod actors;

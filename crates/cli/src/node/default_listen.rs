@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs};
 use starling_link::socket_addr;
 use starling_runtime::mesh::{Multiaddr, Protocol};
 
-use crate::node::launch::interface::interface_ips;
+use crate::node::interface::interface_ips;
 
 /// All of this machine's IPv4 addresses. Those of IPv6 come too only where they are needed, since they are often public
 /// and have no firewall: if the node joins through IPv6, or the machine has no IPv4 address but loopback.

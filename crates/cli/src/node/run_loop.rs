@@ -21,7 +21,7 @@ use crate::config::parse::parse_addrs;
 use crate::error::CliError;
 use crate::node::dashboard::DashboardPlan;
 use crate::node::dask_lifecycle::wait_for_end;
-use crate::node::launch::ports::{PortRange, start_node};
+use crate::node::ports::{PortRange, start_node};
 use crate::node::service_manager::ServiceManager;
 use crate::node::watchdog::StdinWatchdog;
 use crate::node::{banner, default_listen, resume_message};

@@ -62,21 +62,20 @@ const TARGET_ALIASES: [(&str, &str); 8] = [
 ];
 
 /// The log targets of released programs, with the modules that now have their events.
-const MOVED_TARGETS: [(&str, &str); 14] = [
+const MOVED_TARGETS: [(&str, &str); 13] = [
     ("starling_cli::client", "starling_cli::commands::client"),
     ("starling_cli::connection", "starling_cli::cluster::connection"),
     ("starling_cli::local_secret", "starling_cli::cluster::local_secret"),
     ("starling_cli::service_manager", "starling_cli::node::service_manager"),
     ("starling_cli::sql", "starling_cli::commands::sql"),
     ("starling_cli::traces", "starling_cli::node::traces"),
-    ("starling_remote::group", "starling_remote::addresses::group"),
+    ("starling_remote::hosted", "starling_remote::hosting::table"),
     ("starling_remote::message", "starling_remote::mailbox::dispatch"),
     ("starling_remote::peer", "starling_remote::links::peer"),
-    ("starling_remote::route", "starling_remote::addresses::route"),
+    ("starling_remote::route", "starling_remote::routing::route"),
     ("starling_remote::serve", "starling_remote::actors::serve"),
     ("starling_remote::spawned", "starling_remote::actors::spawned"),
     ("starling_remote::spawned", "starling_remote::hosting::snapshots"),
-    ("starling_remote::table", "starling_remote::hosting::table"),
 ];
 
 /// Repeats each filter directive for its target's [`TARGET_ALIASES`] and [`MOVED_TARGETS`].

@@ -135,7 +135,7 @@ struct ServedLink {
     /// The trace context of the next message.
     trace: Option<Trace>,
     targets: Vec<ServedTarget>,
-    /// Targets whose end [`serve`] is to watch from now on.
+    /// Targets whose end [`serve_link`] is to watch from now on.
     new_watches: Vec<(Arc<LinkFlow>, EndWatch)>,
 }
 

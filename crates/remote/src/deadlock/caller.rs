@@ -178,8 +178,13 @@ impl ActorTask {
     }
 
     /// Returns whether the actor has taken no message for a while, as in `Context::wait`.
-    pub(crate) fn is_stalled(&self, handled: u64, send_barrier: impl FnOnce() -> oneshot::Receiver<()>) -> bool {
+    pub(crate) fn is_stalled(
+        &self,
+        count_handled: impl FnOnce() -> u64,
+        send_barrier: impl FnOnce() -> oneshot::Receiver<()>,
+    ) -> bool {
         let mut probe = self.probe.lock();
+        let handled = count_handled();
         if let Some(probe) = &mut *probe
             && probe.passed.try_recv() == Err(TryRecvError::Empty)
         {

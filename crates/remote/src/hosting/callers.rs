@@ -46,7 +46,7 @@ pub(crate) fn attribute_waits(table: &ActorTable, waits: Vec<(Caller, Wait)>) ->
             let task = &actor.status.actor_task;
             let location = (actor.status.node, actor.id);
             let handlers = task.earliest_handlers().into_iter().map(|origin| Blocked::Handler(location, origin));
-            let is_stalled = task.is_stalled(actor.status.stats.handled(), || actor.send_barrier());
+            let is_stalled = task.is_stalled(|| actor.status.stats.handled(), || actor.send_barrier());
             for blocked in handlers.chain(is_stalled.then_some(Blocked::Mailbox(actor.id))) {
                 report.extend(waits.iter().map(|wait| (blocked, *wait)));
             }

@@ -1,8 +1,8 @@
 //! Registration and dispatch of the message types that an actor accepts from other nodes.
 //!
-//! An actix actor handles every message type for which it has a [`Handler`](actix::Handler). From other nodes it accepts only listed
-//! types: by `#[remote(Actor)]` on the message, or by [`accept!`](crate::accept). Each pair of an actor and a message
-//! registers a [`Handling`] in the binary.
+//! An actix actor handles every message type for which it has a [`Handler`](actix::Handler). From other nodes it accepts
+//! only listed types: by `#[remote(Actor)]` on the message, or by [`accept!`](crate::accept). Each pair of an actor and a
+//! message registers a [`Handling`] in the binary.
 
 use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, HashMap};

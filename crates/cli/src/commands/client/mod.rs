@@ -29,7 +29,7 @@ use crate::config::parse::{MemoryLimit, parse_addrs, parse_duration, parse_memor
 use crate::error::CliError;
 use crate::node::dashboard::DashboardOptions;
 use crate::node::devices::{self, DeviceOptions};
-use crate::node::launch::interface;
+use crate::node::interface;
 use crate::process::runtime::{io_threads, start_runtime};
 use crate::process::signals::ignore_group_signals;
 

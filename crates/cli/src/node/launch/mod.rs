@@ -11,21 +11,20 @@ use starling_runtime::mesh::DEFAULT_PORT;
 use starling_runtime::secret::in_environment;
 
 use self::pid_file::PidFile;
-use self::ports::{PortRange, with_port};
 use crate::cluster::connection::ConnectionOptions;
 use crate::cluster::ticket_text::extract_ticket;
 use crate::config::file::{ConfigFile, RoleOption};
 use crate::config::parse::{parse_addrs, parse_duration, parse_nworkers};
 use crate::error::CliError;
 use crate::error::launch::LaunchError;
+use crate::node::interface;
+use crate::node::ports::{PortRange, with_port};
 use crate::node::run_loop::{ExitReason, TimeLimits};
 use crate::node::serve::{self, NodeOptions};
 use crate::output::log::LogFormat;
 
-pub(crate) mod interface;
 pub(crate) mod lifetime;
 mod pid_file;
-pub(crate) mod ports;
 mod workers;
 
 /// The options for the process of a node.

@@ -13,13 +13,13 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use starling_core::ids::NodeId;
 
 use crate::actors::Actors;
-use crate::addresses::route::{Address, SerializedAddr};
-use crate::addresses::sending::DEFAULT_TIMEOUT;
 use crate::error::{Refused, RemoteError};
 use crate::hosting::hosted::HostedActor;
 use crate::mailbox::dispatch::EnqueueFn;
 use crate::protocol::end_reason::EndReason;
 use crate::protocol::message::RemoteMessage;
+use crate::routing::route::{Address, SerializedAddr};
+use crate::routing::sending::DEFAULT_TIMEOUT;
 
 /// The address of an actor of any type that accepts messages of type `M`, as actix's `Recipient`. It comes from
 /// [`RemoteAddr::recipient`](crate::RemoteAddr::recipient), and behaves as that address does: it is cheap to clone, can

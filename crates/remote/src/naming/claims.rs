@@ -15,7 +15,7 @@ use starling_core::protocol::V15;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::actors::{Actors, CONCURRENT_QUERIES, REQUEST_TIMEOUT};
-use crate::addresses::addr::RemoteAddr;
+use crate::addr::RemoteAddr;
 use crate::error::RegisterError;
 use crate::hosting::hosted::HostedActor;
 use crate::protocol::end_reason::EndReason;

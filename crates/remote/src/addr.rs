@@ -14,9 +14,6 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use starling_core::ids::NodeId;
 
 use crate::actors::Actors;
-use crate::addresses::recipient::RemoteRecipient;
-use crate::addresses::route::{Address, Purpose, SerializedAddr};
-use crate::addresses::sending::DEFAULT_TIMEOUT;
 use crate::error::{Refused, RemoteError};
 use crate::hosting::hosted::HostedActor;
 use crate::mailbox::delivery::Accepts;
@@ -24,6 +21,9 @@ use crate::mailbox::dispatch::{EnqueueFn, enqueue};
 use crate::protocol::end_reason::{EndReason, Ended};
 use crate::protocol::message::RemoteMessage;
 use crate::protocol::wire::ActorId;
+use crate::recipient::RemoteRecipient;
+use crate::routing::route::{Address, Purpose, SerializedAddr};
+use crate::routing::sending::DEFAULT_TIMEOUT;
 
 /// The address of an actor of type `A`, on this node or another. It is cheap to clone. It can be part of a message or
 /// an argument of a task; there it belongs to the node that receives it.

@@ -6,9 +6,9 @@ use actix::{Actor, Addr, Context};
 use starling_core::directory::Holder;
 
 use crate::actors::Actors;
-use crate::addresses::addr::RemoteAddr;
-use crate::addresses::group::Group;
+use crate::addr::RemoteAddr;
 use crate::error::{RegisterError, RemoteError};
+use crate::group::Group;
 
 impl Actors {
     /// The address of the actor that holds a name.

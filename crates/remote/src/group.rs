@@ -10,7 +10,7 @@ use futures::stream::{self, BoxStream, FuturesUnordered};
 use starling_core::ids::NodeId;
 
 use crate::actors::{Actors, CONCURRENT_QUERIES};
-use crate::addresses::addr::RemoteAddr;
+use crate::addr::RemoteAddr;
 use crate::error::RemoteError;
 use crate::links::peer::RemotePeer;
 use crate::mailbox::delivery::Accepts;

@@ -11,7 +11,7 @@ use actix::{Actor, Addr, Context};
 use tokio::time::{Instant, sleep};
 
 use crate::actors::Actors;
-use crate::addresses::addr::RemoteAddr;
+use crate::addr::RemoteAddr;
 use crate::error::{RegisterError, RemoteError};
 
 /// actix's default.

@@ -10,7 +10,6 @@ use tokio::sync::{TryAcquireError, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::actors::scope;
-use crate::addresses::route::{Address, LOOKUP_RETRY_INTERVAL, Purpose, Route};
 use crate::deadlock::graph::WaitKind;
 use crate::error::{Refused, RemoteError};
 use crate::flow::deadline::deadline_after;
@@ -23,6 +22,7 @@ use crate::mailbox::spans::trace_message;
 use crate::protocol::message::RemoteMessage;
 use crate::protocol::message_type::MessageType;
 use crate::protocol::wire::{MESSAGE_BYTES_MAX, NoReply, WINDOW, names_on_link};
+use crate::routing::route::{Address, LOOKUP_RETRY_INTERVAL, Purpose, Route};
 
 /// The default time limit for an answer.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
