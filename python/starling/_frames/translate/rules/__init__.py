@@ -3,6 +3,7 @@
 from starling._frames.translate.rules import (
     aggregates,
     categoricals,
+    concat,
     csv,
     joins,
     ordering,
@@ -21,6 +22,7 @@ from starling._frames.translate.rules import (
 __all__ = [
     "aggregates",
     "categoricals",
+    "concat",
     "csv",
     "joins",
     "ordering",
