@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Hashable, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from starling._core.computation_context import as_chore
 from starling._frames.decline import require
 
 if TYPE_CHECKING:
     from starling.client import Client
+    from starling.future import Future
 
 _Item = TypeVar("_Item")
+_Arguments: TypeAlias = tuple[Any, ...]
+"""The arguments of one call of an inspecting function. The first is a list of files."""
 
 CLIENT_FILES_MAX: Final = 256
 """For fewer files, the client is faster than a round of tasks."""
@@ -22,12 +25,14 @@ _PRIORITY: Final = 2**20
 
 
 def split_files(files: Sequence[_Item]) -> list[Sequence[_Item]]:
-    """The files of each task."""
-    return [files[start : start + _FILES_PER_TASK] for start in range(0, len(files), _FILES_PER_TASK)]
+    """Splits the files into batches, one for each task."""
+    starts = range(0, len(files), _FILES_PER_TASK)
+    return [files[start : start + _FILES_PER_TASK] for start in starts]
 
 
 class FileInspector:
-    """Serves one computation. Without a client, it reads all files itself."""
+    """Runs the inspections of one computation, and caches their results. Without a client, it reads all files in this
+    process."""
 
     def __init__(self, client: Client | None = None) -> None:
         self._client = client
@@ -38,30 +43,46 @@ class FileInspector:
         """False if planning must not wait for workers."""
         return self._client is not None
 
-    def inspect(self, key: Hashable, function: Callable[..., Any], calls: Sequence[tuple[Any, ...]]) -> list[Any]:
-        """The result of each call, whose first argument is a list of files. Later requests with this key get the same.
+    def inspect(self, key: Hashable, function: Callable[..., Any], calls: Sequence[_Arguments]) -> list[Any]:
+        """Returns the function's result for each call. A later request with the same key gets the same list.
 
-        The function returns None for files that it cannot read. Declines if the client cannot read them either.
+        The function returns None for files that it cannot read. If that happens on a worker, the client repeats the
+        call. Raises `Decline` if the client cannot read the files either.
         """
         if key not in self._results:
-            results = self._call_on_workers(function, calls) or [None] * len(calls)
-            self._results[key] = [
-                function(*call) if it is None else it for it, call in zip(results, calls, strict=True)
-            ]
-        require(all(result is not None for result in self._results[key]), "a file that the client cannot read")
-        return self._results[key]
+            self._results[key] = self._run_calls(function, calls)
+        results = self._results[key]
+        require(all(result is not None for result in results), "a file that the client cannot read")
+        return results
 
     def can_run_tasks(self) -> bool:
-        """False if tasks would wait for a worker with this version of Python, which queries do not need."""
-        version, client = [str(number) for number in sys.version_info[:2]], self._client
-        return client is None or any(
-            str(it.get("python")).split(".")[:2] == version for it in client._select_workers(None)
-        )
+        """False if no worker has the client's version of Python. Tasks would wait for one, but queries need none."""
+        if self._client is None:
+            return True
+        client_version = [str(number) for number in sys.version_info[:2]]
+        for worker in self._client._select_workers(None):
+            worker_version = str(worker.get("python")).split(".")[:2]
+            if worker_version == client_version:
+                return True
+        return False
 
-    def _call_on_workers(self, function: Callable[..., Any], calls: Sequence[tuple[Any, ...]]) -> list[Any] | None:
+    def _run_calls(self, function: Callable[..., Any], calls: Sequence[_Arguments]) -> list[Any]:
+        results = self._try_on_workers(function, calls)
+        for index, arguments in enumerate(calls):
+            if results[index] is None:
+                results[index] = function(*arguments)
+        return results
+
+    def _try_on_workers(self, function: Callable[..., Any], calls: Sequence[_Arguments]) -> list[Any]:
+        """Returns the result of each call, or None for a call that the client has to make itself."""
         client = self._client
-        if client is None or sum(len(call[0]) for call in calls) <= CLIENT_FILES_MAX or not self.can_run_tasks():
-            return None
-        futures = as_chore(lambda: [client.submit(function, *call, pure=False, priority=_PRIORITY) for call in calls])
+        file_count = sum(len(arguments[0]) for arguments in calls)
+        if client is None or file_count <= CLIENT_FILES_MAX or not self.can_run_tasks():
+            return [None] * len(calls)
+
+        def submit_calls() -> list[Future]:
+            return [client.submit(function, *arguments, pure=False, priority=_PRIORITY) for arguments in calls]
+
+        futures = as_chore(submit_calls)
         # Workers that run only queries may lack a package.
         return [None if future.exception() else future.result() for future in futures]

@@ -1,5 +1,7 @@
-"""Tasks that hand a partition to the engine with some dtypes that the plan does not know. They report these in the
-metadata of the partition, for `source_checks`."""
+"""Tasks that convert a partition to Arrow for the engine when the plan does not know all of its dtypes.
+
+Each task reports the dtypes that it has found in the metadata of its table, where `source_checks` reads them.
+"""
 
 from __future__ import annotations
 
@@ -23,67 +25,89 @@ def has_provisional_fields(fields: Sequence[Field]) -> bool:
 
 @PortableFunction
 def categories_to_arrow(partition: Any, number: int, fields: Sequence[Field], columns: Sequence[Any]) -> object:
-    """`frame_to_arrow` that gives each provisional field the partition's own codes."""
-    fields, dtypes = list(fields), {}
-    for i, field in enumerate(fields):
-        values = partition.get(field.key) if is_provisional(field.dtype) and type(partition) is pd.DataFrame else None
-        if isinstance(getattr(values, "dtype", None), pd.CategoricalDtype):
-            dtypes[field.name], codes = partition[field.key].dtype, partition[field.key].array.codes
-            partition = partition.copy(deep=False)
-            partition[field.key] = pd.arrays.IntegerArray(codes.astype(np.int64), codes < 0)
-            fields[i] = field._replace(dtype=pd.Int64Dtype())
-    return _with_report(frame_to_arrow(partition, number, fields, columns), dtypes)
+    """Like `frame_to_arrow`, but a column with unknown categories becomes the partition's own codes."""
+    fields = list(fields)
+    found_dtypes = {}
+    for position, field in enumerate(fields):
+        if not is_provisional(field.dtype) or type(partition) is not pd.DataFrame:
+            continue
+        values = partition.get(field.key)
+        dtype = getattr(values, "dtype", None)
+        if not isinstance(dtype, pd.CategoricalDtype):
+            continue
+        found_dtypes[field.name] = dtype
+        codes = values.array.codes
+        is_missing = codes < 0
+        partition = partition.copy(deep=False)
+        partition[field.key] = pd.arrays.IntegerArray(codes.astype(np.int64), is_missing)
+        fields[position] = field._replace(dtype=pd.Int64Dtype())
+    converted = frame_to_arrow(partition, number, fields, columns)
+    return _with_report(converted, found_dtypes)
 
 
 @PortableFunction
 def real_dtypes_to_arrow(partition: Any, number: int, fields: Sequence[Field], columns: Sequence[Any] | None) -> object:
-    """`frame_to_arrow`, or for a series `to_arrow`, that accepts other numbers, times or strings than `meta` has."""
+    """Like `frame_to_arrow`, but a column may have another dtype of the same family than `meta` declares."""
     fields = list(fields)
-    for i, field in enumerate(fields):
-        if field.source == "column":
-            values = partition.get(field.key) if type(partition) is pd.DataFrame else partition
-            dtype = getattr(values, "dtype", None)
-            if _family(dtype) is not None and _family(dtype) == _family(field.dtype):
-                fields[i] = field._replace(dtype=dtype)
-    table = (
-        to_arrow(partition, number, fields, 1)
-        if columns is None
-        else frame_to_arrow(partition, number, fields, columns)
-    )
-    return _with_report(table, {field.name: field.dtype for field in fields if _family(field.dtype)})
+    for position, field in enumerate(fields):
+        if field.source != "column":
+            continue
+        values = partition.get(field.key) if type(partition) is pd.DataFrame else partition
+        dtype = getattr(values, "dtype", None)
+        family = _family(dtype)
+        if family is not None and family == _family(field.dtype):
+            fields[position] = field._replace(dtype=dtype)
+    if columns is None:
+        # The partition is a series.
+        converted = to_arrow(partition, number, fields, 1)
+    else:
+        converted = frame_to_arrow(partition, number, fields, columns)
+    found_dtypes = {field.name: field.dtype for field in fields if _family(field.dtype)}
+    return _with_report(converted, found_dtypes)
 
 
 @PortableFunction
 def _family(dtype: Any) -> str | None:
-    """Dask chooses how to hash a key by its `meta`, but alike for the dtypes of one family."""
-    if isinstance(dtype, np.dtype):
-        return "number" if dtype.kind in "iu" or dtype in ("float32", "float64") else {"M": "time"}.get(dtype.kind)
-    return "string" if type(dtype) is pd.StringDtype else None
+    """Classifies a dtype as a number, a time or a string."""
+    # Dask chooses how to hash a key by its dtype in `meta`. The choice is the same for all dtypes of one family, so the
+    # real dtype may differ within it.
+    if type(dtype) is pd.StringDtype:
+        return "string"
+    if not isinstance(dtype, np.dtype):
+        return None
+    if dtype.kind in "iu" or dtype in ("float32", "float64"):
+        return "number"
+    return "time" if dtype.kind == "M" else None
 
 
 @PortableFunction
 def _with_report(partition: Any, dtypes: Mapping[str, Any]) -> object:
-    # Workers of protocol 10 have no function that returns the table itself.
+    # Workers of protocol 10 have no function that returns the table itself, so it is loaded from its wrapper.
     load, arguments = partition.__reduce__()
-    return as_partition(load(*arguments).replace_schema_metadata({"dtypes": pickle.dumps(dtypes).hex()}))
+    table = load(*arguments)
+    metadata = {"dtypes": pickle.dumps(dtypes).hex()}
+    return as_partition(table.replace_schema_metadata(metadata))
 
 
 @PortableFunction
 def read_report(categories_max: int, table: pa.Table) -> dict[str, tuple[Any, int, int]]:
-    """For each reported field: its dtype unless it has too many categories, and the numbers of rows and values."""
-    dtypes = pickle.loads(bytes.fromhex(table.schema.metadata[b"dtypes"].decode()))
-    return {
-        name: (
-            dtype if len(getattr(dtype, "categories", ())) <= categories_max else None,
-            len(table),
-            len(table) - table[name].null_count,
-        )
-        for name, dtype in dtypes.items()
-    }
+    """Returns `(dtype, rows, non-null values)` for each reported field. A dtype with too many categories is None."""
+    encoded = table.schema.metadata[b"dtypes"].decode()
+    dtypes = pickle.loads(bytes.fromhex(encoded))
+    row_count = len(table)
+    report = {}
+    for name, dtype in dtypes.items():
+        category_count = len(getattr(dtype, "categories", ()))
+        reported_dtype = dtype if category_count <= categories_max else None
+        value_count = row_count - table[name].null_count
+        report[name] = (reported_dtype, row_count, value_count)
+    return report
 
 
 @PortableFunction
 def recode(new_codes: Mapping[str, np.ndarray], table: pa.Table) -> object:
+    """Replaces each code of a categorical column by `new_codes[name][code]`."""
     columns = {name: table[name] for name in table.column_names}
-    columns |= {name: pa.array(codes, pa.int64()).take(table[name]) for name, codes in new_codes.items()}
+    for name, codes in new_codes.items():
+        columns[name] = pa.array(codes, pa.int64()).take(table[name])
     return as_partition(pa.table(columns))
