@@ -23,6 +23,8 @@ from starling._protocol.serialization import dumps_by_value
 
 
 class _Part(NamedTuple):
+    """The rows of one input partition that go to one output partition, as slices of pandas' internal blocks."""
+
     layout: bytes
     """The pickle of the columns' names, and of the positions and the dtype of each block."""
     blocks: list[Any]
@@ -30,47 +32,59 @@ class _Part(NamedTuple):
 
 
 def split(frame: Any, count: int, ignore_index: bool) -> Any:
-    """Splits a partition into one shard per output partition."""
+    """Splits a partition into one shard for each of `count` output partitions."""
     if not _has_plain_blocks(frame):
         return shuffle_group(frame, TARGETS, 0, count, count, ignore_index, count)
-    targets = (frame[TARGETS].to_numpy().astype(np.intp) % count).astype(np.uint16)
-    ends = np.bincount(targets, minlength=count).cumsum().tolist()
+    targets = frame[TARGETS].to_numpy().astype(np.intp) % count
+    # NumPy's stable sort of 16-bit integers is a radix sort.
+    targets = targets.astype(np.uint16)
+    shard_ends = np.bincount(targets, minlength=count).cumsum().tolist()
     frame = frame.take(targets.argsort(kind="stable"))
-    blocks, index = blocks_of(frame), frame.index
-    layout = dumps_by_value((frame.columns, [(positions, block.dtype) for block, positions in blocks]))
-    return [
-        _Part(
-            layout,
-            [block[:, begin:end] if block.ndim == 2 else block[begin:end] for block, _ in blocks],
-            pd.RangeIndex(end - begin) if ignore_index else index[begin:end],
-        )
-        for begin, end in itertools.pairwise([0, *ends])
-    ]
+
+    blocks = blocks_of(frame)
+    index = frame.index
+    placements = [(positions, block.dtype) for block, positions in blocks]
+    layout = dumps_by_value((frame.columns, placements))
+    shards = []
+    for start, end in itertools.pairwise([0, *shard_ends]):
+        # The rows are the last axis of a block.
+        slices = [block[:, start:end] if block.ndim == 2 else block[start:end] for block, _ in blocks]
+        labels = pd.RangeIndex(end - start) if ignore_index else index[start:end]
+        shards.append(_Part(layout, slices, labels))
+    return shards
 
 
 def _has_plain_blocks(frame: Any) -> bool:
     """False for frames that need Dask's own concatenation, as categoricals do."""
     if type(frame) is not pd.DataFrame or frame.attrs or not frame.flags.allows_duplicate_labels:
         return False
-    dtypes = (frame.index.dtype, *(block.dtype for block, _ in blocks_of(frame)))
-    is_flat = frame.index.nlevels == frame.columns.nlevels == 1
-    return is_flat and all(is_numpy(item) or kind_of(item) not in (None, Kind.CATEGORY) for item in dtypes)
+    if frame.index.nlevels != 1 or frame.columns.nlevels != 1:
+        return False
+    dtypes = [frame.index.dtype]
+    dtypes += [block.dtype for block, _ in blocks_of(frame)]
+    return all(is_numpy(dtype) or kind_of(dtype) not in (None, Kind.CATEGORY) for dtype in dtypes)
 
 
 def join(ignore_index: bool, *parts: Any) -> Any:
-    non_empty = [item for item in parts if len(item.labels if isinstance(item, _Part) else item)] or parts[:1]
-    if all(isinstance(item, _Part) and item.layout == non_empty[0].layout for item in non_empty):
-        return _frame_of(non_empty)
-    return concat_partitions(
-        [_frame_of([item]) if isinstance(item, _Part) else item for item in non_empty], ignore_index
-    )
+    """Concatenates the shards of one output partition. Each is a `_Part`, or a frame if Dask has split its input."""
+    shards = [part for part in parts if len(part.labels if isinstance(part, _Part) else part)]
+    if not shards:
+        # An empty partition still needs its columns and dtypes.
+        shards = list(parts[:1])
+    if all(isinstance(shard, _Part) and shard.layout == shards[0].layout for shard in shards):
+        return _build_frame(shards)
+    frames = [_build_frame([shard]) if isinstance(shard, _Part) else shard for shard in shards]
+    return concat_partitions(frames, ignore_index)
 
 
-def _frame_of(parts: Sequence[_Part]) -> pd.DataFrame:
+def _build_frame(parts: Sequence[_Part]) -> pd.DataFrame:
+    """Concatenates parts that have the same layout, block by block."""
     columns, placements = pickle.loads(parts[0].layout)
-    blocks = [
-        (concat_block_arrays([item.blocks[i] for item in parts]), positions)
-        for i, (positions, _) in enumerate(placements)
-    ]
-    first, *others = (item.labels for item in parts)
-    return frame_from_blocks(blocks, first.append(others) if others else first, columns)
+    blocks = []
+    for number, (positions, _) in enumerate(placements):
+        slices = [part.blocks[number] for part in parts]
+        blocks.append((concat_block_arrays(slices), positions))
+    index = parts[0].labels
+    if len(parts) > 1:
+        index = index.append([part.labels for part in parts[1:]])
+    return frame_from_blocks(blocks, index, columns)
