@@ -1,4 +1,8 @@
-"""A task as code, which it shares with the other tasks of its layer."""
+"""Compiles the calls of a task to `Code`: a list of instructions that all tasks of its layer share.
+
+An instruction is one function call. Its operands are *registers*, which are numbered slots for values. The first
+registers hold the task's inputs, the next its literals, and then each instruction adds one for its result.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ import starling._blocks.rules  # noqa: F401 - adds the rules to the records of o
 from starling._blocks.graph.direct_calls import direct_calls
 from starling._blocks.graph.preserved_inputs import call_preserves_inputs, parts_of
 from starling._blocks.program import UNKNOWN_USES, Call
-from starling._dask_compat.flat_tasks import Kind, Structure
+from starling._dask_compat.flat_tasks import Kind, Operand, Structure
 from starling._dask_compat.joins import Facts, Reads, Writes
 from starling._dask_compat.known_functions import Access, Role, record_of
 
@@ -21,26 +25,30 @@ class Instruction(NamedTuple):
     operands: tuple[int, ...]
     """The registers of the function and its arguments."""
     keywords: tuple[str, ...]
+    """The names of the last arguments."""
     role: Role
-    """That of the first function that it calls."""
+    """The role of its function. For a composed function, that of the part that is called first."""
     preserves_inputs: bool
     """True if it changes no array. Otherwise it may do anything."""
     writes: bool
+    """True if it writes outside of its process."""
     is_worthwhile: bool
-    """True if its rule is a reason to interpret a task."""
+    """True if its function has a rule that does more than pass on lazy blocks, which justifies interpreting a task."""
 
 
 @dataclasses.dataclass(frozen=True, eq=False)
 class Code:
-    """The registers are the inputs, the literals, and then the result of each instruction."""
+    """The instructions of a task, or of several joined tasks, without the values of their inputs and literals."""
 
     input_count: int
     literal_count: int
     instructions: tuple[Instruction, ...]
     results: tuple[int, ...]
+    """The registers that the task returns."""
 
     @property
     def value_count(self) -> int:
+        """The number of inputs and literals, which is also the register of the first instruction's result."""
         return self.input_count + self.literal_count
 
     @functools.cached_property
@@ -49,7 +57,8 @@ class Code:
 
     @functools.cached_property
     def facts(self) -> Facts:
-        """Only a task can tell what its sources are."""
+        """What the code may do besides computing. A read counts as one of any source, since only a task has the
+        literal that tells which."""
         return facts_of(self.instructions)
 
     @functools.cached_property
@@ -62,11 +71,18 @@ class Code:
 
     @functools.cached_property
     def selects_from_concatenation(self) -> bool:
-        roles = [instruction.role for instruction in self.instructions]
-        return Role.CONCATENATES in roles and Role.SELECTS in roles[roles.index(Role.CONCATENATES) :]
+        """True if a selection comes anywhere after a concatenation."""
+        has_concatenated = False
+        for instruction in self.instructions:
+            if instruction.role is Role.CONCATENATES:
+                has_concatenated = True
+            elif instruction.role is Role.SELECTS and has_concatenated:
+                return True
+        return False
 
     @functools.cached_property
     def generated_blocks(self) -> int:
+        """The number of instructions that generate a block."""
         return sum(instruction.role is Role.GENERATES_BLOCK for instruction in self.instructions)
 
     @functools.cached_property
@@ -75,115 +91,146 @@ class Code:
 
     @functools.cached_property
     def source_registers(self) -> list[int]:
-        """The first argument of each read."""
+        """For each read, the register of the array that it reads from, which is its first argument."""
         return [read.operands[1] for read in self.reads]
 
     @functools.cached_property
     def calls(self) -> tuple[Call, ...]:
-        """The instructions as those of a program."""
+        """The instructions in the form that a `Program` has, with the number of uses and the last use of each
+        result."""
+        first_computed = self.value_count
+        # For each register, the instructions that take it, each known by the register of its own result.
         users: dict[int, list[int]] = defaultdict(list)
-        for register, instruction in enumerate(self.instructions, self.value_count):
+        for register, instruction in enumerate(self.instructions, first_computed):
             for operand in set(instruction.operands):
                 users[operand].append(register)
+
         calls = []
-        for register, instruction in enumerate(self.instructions, self.value_count):
-            computed = {operand for operand in instruction.operands if operand >= self.value_count}
+        for register, instruction in enumerate(self.instructions, first_computed):
+            computed = {operand for operand in instruction.operands if operand >= first_computed}
+            temporaries = computed.difference(self.results)
             # A block is freed by the last call that takes it, so that a long region holds few at a time.
-            released = tuple(operand for operand in computed.difference(self.results) if users[operand][-1] == register)
+            released = tuple(operand for operand in temporaries if users[operand][-1] == register)
             uses = len(users[register]) if instruction.preserves_inputs else UNKNOWN_USES
             calls.append(Call(instruction.operands, instruction.keywords, released, uses))
         return tuple(calls)
 
     def extract(self, result: int, given: Collection[int] = ()) -> Extract:
-        """The code of one register. The results of the `given` instructions become inputs."""
+        """Returns the part of this code that computes the register `result`. The `given` registers are not computed,
+        and become inputs."""
+        first_computed = self.value_count
         needed = {result}
-        first = self.value_count
-        for register in reversed(range(first, result + 1)):
+        for register in reversed(range(first_computed, result + 1)):
             if register in needed and register not in given:
-                needed.update(self.instructions[register - first].operands)
+                needed.update(self.instructions[register - first_computed].operands)
+
         inputs = sorted(register for register in needed if register < self.input_count or register in given)
-        literals = sorted(register for register in needed if self.input_count <= register < first)
+        literals = sorted(register for register in needed if self.input_count <= register < first_computed)
         computed = sorted(needed.difference(inputs, literals))
-        numbers = {register: number for number, register in enumerate((*inputs, *literals, *computed))}
-        instructions = tuple(_renumber(self.instructions[register - first], numbers) for register in computed)
-        return Extract(Code(len(inputs), len(literals), instructions, (numbers[result],)), inputs, literals)
+        new_registers = {old: new for new, old in enumerate([*inputs, *literals, *computed])}
+        instructions = []
+        for register in computed:
+            instruction = self.instructions[register - first_computed]
+            instructions.append(_renumber_operands(instruction, new_registers))
+        code = Code(len(inputs), len(literals), tuple(instructions), results=(new_registers[result],))
+        return Extract(code, inputs, literals)
 
 
 class Extract(NamedTuple):
-    """A part of some code, with the registers of the whole that are its inputs and literals."""
+    """A part of a larger code."""
 
     code: Code
     inputs: list[int]
+    """For each input of the part, its register in the larger code."""
     literals: list[int]
+    """For each literal of the part, its register in the larger code."""
 
 
 def facts_of(instructions: Sequence[Instruction]) -> Facts:
-    """A call that may change its inputs counts as unknown, since the compiler looks no further into its arguments."""
+    """Returns what these instructions may do besides computing."""
     reads = any(instruction.role is Role.READS_BLOCK for instruction in instructions)
     writes = any(instruction.writes for instruction in instructions)
     may_change_inputs = not all(instruction.preserves_inputs for instruction in instructions)
     return Facts(
-        Reads.ANY_SOURCE if reads else Reads.NOTHING,
-        Writes.IN_PLACE if writes else Writes.NOTHING,
+        reads=Reads.ANY_SOURCE if reads else Reads.NOTHING,
+        writes=Writes.IN_PLACE if writes else Writes.NOTHING,
+        # The compiler looks no further into the arguments of a call that may change its inputs.
         is_unknown=may_change_inputs,
         may_change_inputs=may_change_inputs,
     )
 
 
-def _renumber(instruction: Instruction, numbers: Mapping[int, int] | Sequence[int]) -> Instruction:
-    return instruction._replace(operands=tuple(numbers[at] for at in instruction.operands))
-
-
-class Wired(NamedTuple):
-    """One of the codes that are joined."""
-
-    code: Code
-    sources: tuple[int, ...]
-    """For each input, the number of the code that computes it. The numbers of the whole's inputs follow those."""
+def _renumber_operands(instruction: Instruction, new_registers: Mapping[int, int] | Sequence[int]) -> Instruction:
+    operands = tuple(new_registers[register] for register in instruction.operands)
+    return instruction._replace(operands=operands)
 
 
 def compile_calls(structure: Structure, input_count: int, literals: Sequence[object]) -> Code:
-    registers = {(Kind.INPUT, at): at for at in range(input_count)}
-    registers |= {(Kind.LITERAL, at): input_count + at for at in range(len(literals))}
+    """Compiles a flattened task."""
+    registers: dict[Operand, int] = {}
+    for index in range(input_count):
+        registers[Kind.INPUT, index] = index
+    for index in range(len(literals)):
+        registers[Kind.LITERAL, index] = input_count + index
+
     instructions = []
-    for index, (call, keywords) in direct_calls(structure, literals).items():
-        operands = [structure.resolve(operand) for operand in call]
-        function, *given = (literals[at] for kind, at in operands if kind == Kind.LITERAL)
-        preserves_inputs = call_preserves_inputs(function, len(operands) - len(keywords) - 1, keywords, given)
-        numbers = tuple(registers[operand] for operand in operands)  # type: ignore[index]
-        instructions.append(_describe(function, numbers, keywords, preserves_inputs))
-        registers[Kind.CALL, index] = len(registers)
-    result = registers[structure.resolve(structure.result)]  # type: ignore[index]
-    return Code(input_count, len(literals), tuple(instructions), (result,))
+    for call_index, (unresolved_operands, keywords) in direct_calls(structure, literals).items():
+        operands = [structure.resolve(operand) for operand in unresolved_operands]
+        # The first operand is the function, which is always a literal.
+        function, *literal_arguments = [literals[index] for kind, index in operands if kind == Kind.LITERAL]
+        positional_count = len(operands) - 1 - len(keywords)
+        preserves_inputs = call_preserves_inputs(function, positional_count, keywords, literal_arguments)
+        operand_registers = tuple(registers[operand] for operand in operands)
+        instructions.append(_make_instruction(function, operand_registers, keywords, preserves_inputs))
+        registers[Kind.CALL, call_index] = len(registers)
+    result = registers[structure.resolve(structure.result)]
+    return Code(input_count, len(literals), tuple(instructions), results=(result,))
 
 
-def _describe(
+def _make_instruction(
     function: object, operands: tuple[int, ...], keywords: tuple[str, ...], preserves_inputs: bool
 ) -> Instruction:
+    # A composed function has several parts, and an unknown part has no record.
     records = [record_of(part.function) for part in parts_of(function)]
     role = records[0].role if records[0] else Role.OTHER
     writes = any(record and record.access is Access.WRITES for record in records)
-    has_rule = any(record and record.rule and record.rule.is_worthwhile for record in records)
-    return Instruction(operands, keywords, role, preserves_inputs, writes, is_worthwhile=preserves_inputs and has_rule)
+    has_worthwhile_rule = any(record and record.rule and record.rule.is_worthwhile for record in records)
+    is_worthwhile = preserves_inputs and has_worthwhile_rule
+    return Instruction(operands, keywords, role, preserves_inputs, writes, is_worthwhile)
+
+
+class Wired(NamedTuple):
+    """One of the codes that :func:`join_codes` joins, with the origin of its inputs."""
+
+    code: Code
+    sources: tuple[int, ...]
+    """The source of each input. Among `n` codes, a source below `n` is the index of the code that computes the input,
+    and the source `n + i` is input `i` of the joined code."""
 
 
 def join_codes(wiring: Sequence[Wired], order: Iterable[int], outputs: Sequence[int], input_count: int) -> Code:
-    """One code that runs several in the given order. Its literals are theirs, in the order of `wiring`."""
+    """Joins several codes into one, which runs them in the given order and returns the results of `outputs`.
+
+    `order` and `outputs` have indices into `wiring`. The literals are those of all codes, in the order of `wiring`.
+    """
     literal_starts = []
     value_count = input_count
     for code, _ in wiring:
         literal_starts.append(value_count)
         value_count += code.literal_count
-    # The register of each of the numbers in `Wired.sources`.
-    registers = {len(wiring) + at: at for at in range(input_count)}
+
+    register_by_source = {len(wiring) + index: index for index in range(input_count)}
     instructions: list[Instruction] = []
-    for number in order:
-        code, sources = wiring[number]
-        next_call = value_count + len(instructions)
+    for index in order:
+        code, sources = wiring[index]
+        first_literal = literal_starts[index]
+        first_computed = value_count + len(instructions)
         # The new number of each of this code's registers: its inputs, its literals, and its calls.
-        numbers = [registers[source] for source in sources]
-        numbers += range(literal_starts[number], literal_starts[number] + code.literal_count)
-        numbers += range(next_call, next_call + len(code.instructions))
-        instructions += (_renumber(instruction, numbers) for instruction in code.instructions)
-        registers[number] = numbers[code.results[0]]
-    return Code(input_count, value_count - input_count, tuple(instructions), tuple(registers[at] for at in outputs))
+        new_registers = [register_by_source[source] for source in sources]
+        new_registers += range(first_literal, first_literal + code.literal_count)
+        new_registers += range(first_computed, first_computed + len(code.instructions))
+        for instruction in code.instructions:
+            instructions.append(_renumber_operands(instruction, new_registers))
+        register_by_source[index] = new_registers[code.results[0]]
+    results = tuple(register_by_source[output] for output in outputs)
+    return Code(input_count, value_count - input_count, tuple(instructions), results)
