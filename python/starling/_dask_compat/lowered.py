@@ -17,17 +17,20 @@ Graph = Mapping[Any, GraphNode]
 
 INLINE_BYTES_MAX: Final = 16 * 1024
 """Literal values up to this size are inlined into the calls that use them."""
+_GUESSED_ITEM_BYTES: Final = 4
+"""An array whose dtype is unknown is assumed to be `float32`."""
 
 
 class Laziness(enum.Enum):
-    """The graphs that `lazy_lowering.py` lowers in place of Dask."""
+    """Selects the graphs that `lazy_lowering.py` lowers in place of Dask."""
 
     NONE = enum.auto()
     LARGE = enum.auto()
-    """For a journal. A lazy task has another fingerprint than Dask's, so this choice must be that of all releases."""
+    """Only large graphs. A run with a journal uses this. A lazy task has another fingerprint than Dask's, so all
+    releases must select the same graphs."""
     LARGE_OR_FAST_BLOCKS = enum.auto()
-    """Also the smaller graphs of arrays whose tasks the passes of fast blocks would take apart again, or
-    that have many halos."""
+    """Also smaller graphs of arrays, if they have many halos, or if the passes of fast blocks would take Dask's tasks
+    apart again."""
 
 
 class Lowered(NamedTuple):
@@ -45,53 +48,92 @@ class Lowered(NamedTuple):
 
 
 def largest_block_bytes(graph: Any) -> int:
-    """Of the arrays in a graph or an expression whose blocks are NumPy's, and have a known size. Otherwise 0."""
+    """The size of the largest NumPy block among the arrays of a graph or an expression, or 0 if no size is known."""
     with _fallbacks.optional("the sizes of blocks"):
         return _largest_block_bytes(graph)
     return 0
 
 
 def _largest_block_bytes(graph: Any) -> int:
-    if not isinstance(graph, HighLevelGraph):
-        return max(map(_largest_block_bytes, graph.operands), default=0) if "HLG" in type(graph).__name__ else 0
-    arrays = (layer.collection_annotations or {} for layer in graph.layers.values())
-    sizes = (
-        math.prod(it["chunksize"]) * it["dtype"].itemsize for it in arrays if it.get("chunk_type") == "numpy.ndarray"
-    )
-    expanded = (_guess_block_bytes(it) for name, it in graph.layers.items() if str(name).startswith("finalize-hlg"))
-    return int(max((size for size in (*sizes, *expanded) if not math.isnan(size)), default=0))
+    if isinstance(graph, HighLevelGraph):
+        return _largest_block_bytes_in_layers(graph.layers)
+    # Expressions such as `HLGExpr` wrap a `HighLevelGraph`, or further such expressions.
+    if "HLG" in type(graph).__name__:
+        return max(map(_largest_block_bytes, graph.operands), default=0)
+    return 0
+
+
+def _largest_block_bytes_in_layers(layers: Mapping[Any, Any]) -> int:
+    sizes = []
+    for layer in layers.values():
+        array = layer.collection_annotations or {}
+        if array.get("chunk_type") == "numpy.ndarray":
+            sizes.append(math.prod(array["chunksize"]) * array["dtype"].itemsize)
+    for name, layer in layers.items():
+        if str(name).startswith("finalize-hlg"):
+            sizes.append(_guess_block_bytes(layer))
+    # Dask gives an unknown chunk size as NaN.
+    known_sizes = [size for size in sizes if not math.isnan(size)]
+    return int(max(known_sizes, default=0))
 
 
 def _guess_block_bytes(tasks: Graph) -> int:
-    """For an array that is the argument of a delayed call, as in `to_zarr(compute=False)`. Dask has expanded its
-    layers, so only the slices that it reads are known. They are taken to be of `float32`."""
-    examples = {key[0]: node for key, node in reversed(list(tasks.items())) if type(key) is tuple and key}
-    flat = (task.literals for node in examples.values() if isinstance(node, GraphNode) and (task := flatten_task(node)))
-    reads = (it for it in flat if any(getattr(each, "__name__", None) == "getter" for each in filter(callable, it)))
-    indexes = (it for literals in reads for it in literals if type(it) is tuple and it and all(map(_is_range, it)))
-    return 4 * max((math.prod(it.stop - it.start for it in index) for index in indexes), default=0)
+    """Estimates the block size of an array that is the argument of a delayed call, as in `to_zarr(compute=False)`.
+
+    Dask has expanded the array's layers into plain tasks, so only the slices that they read are known.
+    """
+    first_task_by_layer: dict[Any, GraphNode] = {}
+    for key, node in tasks.items():
+        if type(key) is tuple and key and key[0] not in first_task_by_layer:
+            first_task_by_layer[key[0]] = node
+    element_counts = []
+    for node in first_task_by_layer.values():
+        for index in _find_read_indexes(node):
+            element_counts.append(math.prod(axis.stop - axis.start for axis in index))
+    return _GUESSED_ITEM_BYTES * max(element_counts, default=0)
 
 
-def _is_range(value: Any) -> bool:
-    return type(value) is slice and type(value.start) is type(value.stop) is int
+def _find_read_indexes(node: object) -> list[tuple[slice, ...]]:
+    """The tuples of slices among the literals of a task, if it reads from an array with Dask's `getter`."""
+    task = flatten_task(node) if isinstance(node, GraphNode) else None
+    if task is None:
+        return []
+    functions = filter(callable, task.literals)
+    if not any(getattr(function, "__name__", None) == "getter" for function in functions):
+        return []
+    indexes = []
+    for literal in task.literals:
+        if type(literal) is tuple and literal and all(map(_is_bounded_slice, literal)):
+            indexes.append(literal)
+    return indexes
+
+
+def _is_bounded_slice(value: object) -> bool:
+    return type(value) is slice and type(value.start) is int and type(value.stop) is int
 
 
 def unwrap_copy(node: Any) -> Any:
-    """The node inside the identity task with which Dask copies the graph of a delayed call's argument."""
+    """Removes the identity task in which Dask wraps each node when it copies the graph of a delayed call's argument."""
     is_copy = type(node) is Task and getattr(node.func, "__qualname__", None) == "ProhibitReuse._identity"
     return node.args[0] if is_copy else node
 
 
 def lower_graph(dsk: Mapping[Any, Any], keys: Any) -> Lowered:
-    """The tasks of a dict or a `HighLevelGraph`."""
+    """Lowers a dict or a `HighLevelGraph`, without optimizing it."""
     layers = dsk.layers if isinstance(dsk, HighLevelGraph) else {}
     annotations: dict[str, dict[Any, Any]] = {}
     for layer in layers.values():
         for name, value in (layer.annotations or {}).items():
-            annotations.setdefault(name, {}).update({key: value(key) if callable(value) else value for key in layer})
-    return Lowered(convert_legacy_graph(dsk), keys, annotations, list(layers), None, largest_block_bytes(dsk))
+            value_by_key = annotations.setdefault(name, {})
+            for key in layer:
+                # Dask allows a function of the key in place of a value.
+                value_by_key[key] = value(key) if callable(value) else value
+    graph = convert_legacy_graph(dsk)
+    return Lowered(graph, keys, annotations, layer_names=list(layers), block_bytes=largest_block_bytes(dsk))
 
 
 def map_keys(keys: Any, function: Callable[[Any], Any]) -> Any:
     """Applies a function to the keys in nested lists."""
-    return [map_keys(key, function) for key in keys] if isinstance(keys, list) else function(keys)
+    if isinstance(keys, list):
+        return [map_keys(key, function) for key in keys]
+    return function(keys)
