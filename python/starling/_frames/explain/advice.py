@@ -1,4 +1,4 @@
-"""The change to a program that would keep a step on the engine."""
+"""Advice for `starling.explain`: how the user can change a program so that a declined step runs on the engine."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final
 from starling._frames.decline import Code, Reason
 from starling._frames.translate.step_names import name_operation
 
-_BY_CODE: Final = {
+_ADVICE_BY_CODE: Final = {
     Code.SMALL_INPUTS: "tasks are usually faster for small inputs; that setting lowers the limit",
     Code.UNSORTED_GROUPS: "leave out sort=False",
     Code.UNOBSERVED_GROUPS: "pass observed=True to groupby",
@@ -36,13 +36,17 @@ _BY_CODE: Final = {
     Code.OLD_PANDAS: "upgrade pandas",
     Code.UPSTREAM_CHANGE: "upgrade Starling, or install earlier releases of those packages",
 }
-_BY_STEP: Final = {
+_USE_COLUMN_METHODS: Final = "write the function with operators and methods of columns"
+_ADVICE_BY_STEP: Final = {
     "groupby(...).apply": "use agg with named aggregations, such as 'sum', if they give the result",
     "groupby(...).transform": "aggregate by group, and merge the result with the frame",
-    **dict.fromkeys((".apply", ".map_partitions"), "write the function with operators and methods of columns"),
+    ".apply": _USE_COLUMN_METHODS,
+    ".map_partitions": _USE_COLUMN_METHODS,
 }
-"""For steps without a rule."""
+"""Steps that have no translation rule all have the code `NO_RULE`, so their advice is found by the step's name."""
 
 
-def advice_for(reason: Reason) -> str | None:
-    return _BY_STEP.get(name_operation(reason.operation)) if reason.code is Code.NO_RULE else _BY_CODE.get(reason.code)
+def find_advice(reason: Reason) -> str | None:
+    if reason.code is Code.NO_RULE:
+        return _ADVICE_BY_STEP.get(name_operation(reason.operation))
+    return _ADVICE_BY_CODE.get(reason.code)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, TypeAlias
 
 from starling._frames.decline import Decline, require
 from starling._frames.expressions import Expr
@@ -13,58 +13,83 @@ from starling._frames.translate.column import require_column
 from starling._frames.translate.hash_check import check_hash
 from starling._frames.translate.sql import Statement, names_in
 from starling._frames.translate.translator import FileTable, PythonTable, TaskTable, Translator
-from starling._frames.write.writing import (
-    WriteTarget,
-    file_select,
-    require_fixed_dtypes,
-    temporary_folder,
-    write_target,
-)
-from starling._sql.arrow_exchange import JoinInput, Partitions, write_join
+from starling._frames.write.file_columns import require_fixed_dtypes, select_file_columns
+from starling._frames.write.writing import WriteTarget, temporary_folder, write_target
+from starling._sql.arrow_exchange import JoinInput, Partitions, TemporaryTable, write_join
 
 if TYPE_CHECKING:
     from starling.client import Client
 
+SubmitTables: TypeAlias = Callable[[set[str]], dict[str, TemporaryTable]]
+"""Takes the generated names in some SQL, submits the tasks for the tables among them, and returns those tables."""
+
 
 @dataclass(frozen=True)
 class JoinWritePlan:
+    """A `to_parquet` of the rows of a join, with one file for each of Dask's partitions."""
+
     expr: Expr
     statement: Statement
-    """The query for the rows of any set of partitions. Its last column is their partition."""
+    """The query for the rows of any set of partitions. Its last column is each row's partition."""
     inputs: dict[str, JoinInput]
+    """The sides of the join, by the names under which `statement` reads them."""
     tables: dict[str, FileTable | TaskTable | PythonTable]
+    """The sources that the queries read."""
     used_names: set[str]
     """The generated names in all queries."""
     target: WriteTarget
-    names: list[str]
+    file_names: list[str]
 
 
 def plan_join_write(translate: Translator, expr: Expr) -> JoinWritePlan:
     """Declines unless the engine can write the same files as the tasks of this optimized `ToParquet`."""
-    target, frame = write_target(translate, expr), translate(expr.frame)
-    partitions = translate.shuffled_joins.get(frame.origin, {})
-    if not (partitions and frame.partition):
+    target = write_target(translate, expr)
+    frame = translate(expr.frame)
+    partition_by_side = translate.shuffled_joins.get(frame.origin, {})
+    if not (partition_by_side and frame.partition):
         raise Decline("the partitions of this merge")
-    select = file_select(frame, expr.frame._meta, target, require_column(frame.partition).sql)
-    shared, (statement,) = translate.ctes.statements([f"{select} {frame.order_clause()}"], partitions)
+    select = select_file_columns(frame, expr.frame._meta, target.schema, require_column(frame.partition).sql)
+    ordered_select = f"{select} {frame.order_clause()}"
+    side_statements, (statement,) = translate.ctes.statements([ordered_select], materialized=partition_by_side)
 
-    is_local = all(statement.names[name] == 1 for name in partitions) and not statement.names.keys() & translate.tables
-    require(is_local and len(shared) == len(partitions), "to_parquet of a join that needs the rows of other partitions")
-    names = names_in([statement, *shared])
-    require_fixed_dtypes(translate, names)
-    tables = {name: table for name, table in translate.tables.items() if name in names}
-    queries = {item.stored_as: item.sql for item in shared}
-    inputs = {name: JoinInput(queries[name], Statement(require_column(it).sql).sql) for name, it in partitions.items()}
-    return JoinWritePlan(expr, statement, inputs, tables, names, target, target.file_names(frame.npartitions))
+    # A task has only its own partitions of the two sides. Any other input of the query would need more than that.
+    reads_each_side_once = all(statement.names[side] == 1 for side in partition_by_side)
+    reads_sources = any(name in translate.tables for name in statement.names)
+    stores_only_sides = len(side_statements) == len(partition_by_side)
+    require(
+        reads_each_side_once and not reads_sources and stores_only_sides,
+        "to_parquet of a join that needs the rows of other partitions",
+    )
+    used_names = names_in([statement, *side_statements])
+    require_fixed_dtypes(translate, used_names)
+
+    sql_by_side = {side.stored_as: side.sql for side in side_statements}
+    inputs = {}
+    for side, partition in partition_by_side.items():
+        # `Statement.sql` decodes the string literals in the expression.
+        partition_sql = Statement(require_column(partition).sql).sql
+        inputs[side] = JoinInput(sql_by_side[side], partition_sql)
+    tables = {name: table for name, table in translate.tables.items() if name in used_names}
+    file_names = target.make_file_names(frame.npartitions)
+    return JoinWritePlan(expr, statement, inputs, tables, used_names, target, file_names)
 
 
-def run_join_write(client: Client, write: JoinWritePlan, submit_tables: Callable[[set[str]], dict[str, Any]]) -> None:
+def run_join_write(client: Client, write: JoinWritePlan, submit_tables: SubmitTables) -> None:
     target = write.target
-    check_hash(client, (item.partition for item in write.inputs.values()))
-    with temporary_folder(target.folder, write.names) as folder:
+    check_hash(client, (side.partition for side in write.inputs.values()))
+    with temporary_folder(target.folder, write.file_names) as folder:
         tables = submit_tables(write.used_names)
+        # No other query follows, so the workers may free each partition once it is read.
         for table in tables.values():
             if isinstance(table, Partitions):
                 table.release = True
-        files = folder, len(write.names), target.schema, target.compression
-        write_join(client, write.statement.sql, write.inputs, tables, *files)
+        write_join(
+            client,
+            write.statement.sql,
+            write.inputs,
+            tables,
+            folder,
+            count=len(write.file_names),
+            schema=target.schema,
+            compression=target.compression,
+        )

@@ -1,4 +1,7 @@
-"""Runs `to_parquet` on the engine for row-wise operations over files, with one query per output file."""
+"""Runs `to_parquet` on the engine for row-wise operations over files, with one query per output file.
+
+The writes of joins also use the options, the temporary folder and the queries for single files that are defined here.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ import uuid
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import pyarrow as pa
 from fsspec.implementations.local import LocalFileSystem
@@ -18,13 +21,11 @@ from fsspec.implementations.local import LocalFileSystem
 from starling._dask_compat.expressions import fusion_buckets
 from starling._dask_compat.frames import ArrowDatasetEngine, hidden_folder
 from starling._frames.decline import Code, Decline, Reason, require
-from starling._frames.dtypes import FLOAT64, Dtype, Kind, arrow_type, labels_of, normalize_type, same_dtype
 from starling._frames.expressions import Expr, operation_of, options_of, walk
-from starling._frames.translate.column import Column, require_column
-from starling._frames.translate.frame import Frame
 from starling._frames.translate.sql import Statement
 from starling._frames.translate.translator import FileTable, Translator
-from starling._sql.arrow_exchange import CsvFiles, NumberedFiles, receive_rows, start_write
+from starling._frames.write.file_columns import make_file_schema, require_fixed_dtypes, select_file_columns
+from starling._sql.arrow_exchange import CsvFiles, NumberedFiles, TemporaryTable, receive_rows, start_write
 from starling.errors import ClusterLost, FutureCancelledError, StarlingError
 
 if TYPE_CHECKING:
@@ -33,23 +34,25 @@ if TYPE_CHECKING:
 
 logger: Final = logging.getLogger("starling.native")
 
-Query: TypeAlias = tuple[str, dict[str, Any]]
-"""SQL, and its tables."""
-
 _COMPRESSIONS: Final = {"none": "uncompressed", "snappy": "snappy", "zstd": "zstd(1)", "gzip": "gzip(9)"}
-"""With pyarrow's default compression levels."""
-_OPTIONS: Final = {"compression", "custom_metadata", "schema", "index_cols"}
-_EXACT_FLOAT_MAX: Final = 2**53
+"""The engine's name for each codec of pyarrow, with pyarrow's default compression level."""
+_KNOWN_WRITE_KWARGS: Final = {"compression", "custom_metadata", "schema", "index_cols"}
+"""Any other keyword is an option of pyarrow's writer."""
 _QUERIES_PER_THREAD: Final = 2
 """Limits concurrency, since each file's rows are buffered in memory until they are written."""
 _REFUSALS_MAX: Final = 2
-"""If the engine has refused this many more files than it has written, tasks write the rest."""
+"""Once the refused files outnumber the written ones by more than this, tasks write all the rest."""
 _TASK_FILE: Final = "task-{}"
-"""A task's file never has the name of a query's, since a cancelled query may still create that."""
+"""The temporary name of a file that a task writes. It differs from the name that the query for the same partition uses,
+since a cancelled query may still create its file."""
+
+_UNSUPPORTED_OPTIONS: Final = Reason("to_parquet with these options", Code.WRITE_OPTIONS)
+_SEVERAL_FILES: Final = "to_parquet of rows from several files"
+_NOT_WHOLE_FILES: Final = "to_parquet of partitions that are not whole files"
 
 
 class ReadError(Exception):
-    """Dask's own task cannot read a partition. `error` is its exception, which the program gets."""
+    """Dask's own task cannot read a partition. `error` is the task's exception, which the user's program gets."""
 
     def __init__(self, error: BaseException) -> None:
         super().__init__(error)
@@ -57,20 +60,25 @@ class ReadError(Exception):
 
 
 class PartlyWritten(OSError):
-    """A write failed halfway. Falling back to Python tasks is unsafe, since new files may have replaced the inputs."""
+    """A write failed halfway. Falling back to Python tasks is unsafe, since new files may have replaced the inputs.
+
+    A write in the background fails its future with a task that raises this error, so pickles name it and its module.
+    """
 
 
 @dataclass(frozen=True)
 class WriteTarget:
-    """The files that a `to_parquet` asks for."""
+    """Where and how a `to_parquet` writes its files."""
 
     folder: str
     schema: pa.Schema
     compression: str
     name_function: Callable[[int], Any]
     offset: int
+    """The number of the first file."""
 
-    def file_names(self, count: int) -> list[str]:
+    def make_file_names(self, count: int) -> list[str]:
+        """Declines unless the names are distinct strings without a folder."""
         names = [self.name_function(self.offset + number) for number in range(count)]
         are_plain = all(type(name) is str and os.sep not in name for name in names)
         require(are_plain and len(set(names)) == count, "to_parquet with these names")
@@ -79,6 +87,8 @@ class WriteTarget:
 
 @dataclass(frozen=True)
 class WritePlan:
+    """A `to_parquet` in which each output file has the rows of one or more whole input files."""
+
     expr: Expr
     statement: Statement
     """The query for a single input file."""
@@ -89,182 +99,206 @@ class WritePlan:
     """Maps each output file name to the numbers of its input files."""
 
 
+class FileQuery(NamedTuple):
+    """The query for the rows of one output file."""
+
+    sql: str
+    tables: dict[str, TemporaryTable]
+
+
+class FileOutcome(NamedTuple):
+    number: int
+    error: StarlingError | None
+    """None if the query has written the file."""
+
+
 def write_target(translate: Translator, expr: Expr) -> WriteTarget:
-    """Declines unless the engine supports the options of this `ToParquet`."""
+    """Reads the options of a `ToParquet`. Declines unless the engine supports them."""
     translate.require_unchanged("ToParquet", "FusedIO")
     options = options_of(expr)
-    extras = options["write_kwargs"]
+    write_kwargs = options["write_kwargs"]
     require(type(options["fs"]) is LocalFileSystem, "to_parquet into an object store")
-    compression = _COMPRESSIONS.get(str(extras["compression"]).lower(), "")
-    is_supported = options["engine"] is ArrowDatasetEngine and extras.keys() <= _OPTIONS and compression
-    has_extra_options = options["partition_on"] or options["write_metadata_file"] or extras["custom_metadata"]
-    require(is_supported and not has_extra_options, Reason("to_parquet with these options", Code.WRITE_OPTIONS))
-    schema = _file_schema(expr.frame._meta, extras["schema"], extras["index_cols"])
+
+    codec = str(write_kwargs["compression"]).lower()
+    uses_pyarrow = options["engine"] is ArrowDatasetEngine
+    is_supported = uses_pyarrow and write_kwargs.keys() <= _KNOWN_WRITE_KWARGS and codec in _COMPRESSIONS
+    has_extra_options = options["partition_on"] or options["write_metadata_file"] or write_kwargs["custom_metadata"]
+    require(is_supported and not has_extra_options, _UNSUPPORTED_OPTIONS)
+
+    schema = make_file_schema(expr.frame._meta, write_kwargs["schema"], write_kwargs["index_cols"])
     name_function = options["name_function"] or "part.{}.parquet".format
-    return WriteTarget(options["path"], schema, compression, name_function, options["offset"])
+    return WriteTarget(options["path"], schema, _COMPRESSIONS[codec], name_function, options["offset"])
 
 
 def plan_write(translate: Translator, expr: Expr) -> WritePlan:
     """Declines unless the engine can write the same files as the tasks of this `ToParquet`."""
-    target, frame = write_target(translate, expr), translate(expr.frame)
-    origin = next(item for item in walk([expr]) if item._name == frame.origin)
-    require(not origin.dependencies(), "to_parquet of rows from several files")
-    shared, (statement,) = translate.ctes.statements([file_select(frame, expr.frame._meta, target)])
-    scans = [name for name, count in statement.names.items() if name in translate.tables for _ in range(min(count, 2))]
-    require(len(scans) == 1 and not shared, "to_parquet of rows from several files")
+    target = write_target(translate, expr)
+    frame = translate(expr.frame)
+    # Rows that originate in a step with inputs, such as a grouping, do not belong to any one file.
+    origin = find_expr(expr, frame.origin)
+    require(not origin.dependencies(), _SEVERAL_FILES)
+
+    select = select_file_columns(frame, expr.frame._meta, target.schema)
+    stored_tables, (statement,) = translate.ctes.statements([select])
+    table_name = find_only_scan(translate, statement)
+    if table_name is None or stored_tables:
+        raise Decline(_SEVERAL_FILES)
     require_fixed_dtypes(translate, statement.names)
-    table = translate.tables[scans[0]]
+
+    table = translate.tables[table_name]
     if not (isinstance(table, FileTable) and table.is_file_by_file):
-        raise Decline("to_parquet of partitions that are not whole files")
-    buckets = _fuse_as_dask(expr, table.paths)
-    files = dict(zip(target.file_names(len(buckets)), buckets, strict=True))
-    return WritePlan(expr, statement, scans[0], table, target, files)
+        raise Decline(_NOT_WHOLE_FILES)
+    buckets = _group_files_like_dask(expr, len(table.paths))
+    file_names = target.make_file_names(len(buckets))
+    files = dict(zip(file_names, buckets, strict=True))
+    return WritePlan(expr, statement, table_name, table, target, files)
 
 
-def _fuse_as_dask(expr: Expr, paths: list[str]) -> list[list[int]]:
-    """Groups files as Dask's IO fusion does, so that a later write by tasks replaces exactly the same files."""
-    lowered = expr.optimize(fuse=False)
-    fused = (fusion_buckets(item) for item in walk([lowered]) if operation_of(item).startswith("Fused"))
-    buckets = next(fused, [[i] for i in range(len(paths))])
-    is_same = len(buckets) == lowered.frame.npartitions and sum(map(len, buckets)) == len(paths)
-    require(is_same, "to_parquet of partitions that are not whole files")
+def find_expr(root: Expr, name: str) -> Expr:
+    """Returns the subexpression with this `_name`, which must exist."""
+    return next(expr for expr in walk([root]) if expr._name == name)
+
+
+def find_only_scan(translate: Translator, statement: Statement) -> str | None:
+    """Returns the name of the statement's table, if it reads only one, and scans it only once.
+
+    A query for one output file sees only some of the table's files. A second scan, as in `df.x - df.x.mean()`, would
+    need them all.
+    """
+    table_names = [name for name in statement.names if name in translate.tables]
+    if len(table_names) != 1:
+        return None
+    (table_name,) = table_names
+    scan_count = statement.names[table_name]
+    return table_name if scan_count == 1 else None
+
+
+def _group_files_like_dask(expr: Expr, file_count: int) -> list[list[int]]:
+    """Returns the numbers of the input files in each partition, after Dask's IO fusion. With the same partitions, a
+    later write by tasks replaces exactly the files that the engine has written."""
+    optimized = expr.optimize(fuse=False)
+    fused_read = next((step for step in walk([optimized]) if operation_of(step).startswith("Fused")), None)
+    buckets = [[number] for number in range(file_count)] if fused_read is None else fusion_buckets(fused_read)
+    require(len(buckets) == optimized.frame.npartitions, _NOT_WHOLE_FILES)
+    require(sum(map(len, buckets)) == file_count, _NOT_WHOLE_FILES)
     return [list(bucket) for bucket in buckets]
 
 
-def _file_schema(meta: Any, schema: Any, index: list[str]) -> pa.Schema:
-    """With the metadata by which pandas restores dtypes and index."""
-    has_all_columns = isinstance(schema, pa.Schema) and len(schema) and sorted(schema.names) == sorted(labels_of(meta))
-    require(
-        has_all_columns and all(field.nullable for field in schema),
-        Reason("to_parquet with this schema", Code.WRITE_SCHEMA),
-    )
-    try:
-        return pa.Table.from_pandas(meta.set_index(index) if index else meta, schema, bool(index)).schema
-    except (pa.ArrowException, KeyError, ValueError):
-        raise Decline(Reason("to_parquet with this schema", Code.WRITE_SCHEMA)) from None
-
-
-def file_select(frame: Frame, meta: Any, target: WriteTarget, *more_outputs: str) -> str:
-    """The `SELECT` of the files' columns, without an order."""
-    columns = dict(zip(labels_of(meta), frame.columns, strict=True))
-    outputs = [_file_column(require_column(columns[it.name]), meta.dtypes[it.name], it.type) for it in target.schema]
-    named = (f"{text} AS out{i}" for i, text in enumerate([*outputs, *more_outputs]))
-    return f"SELECT {', '.join(named)} {frame.from_clause()}"
-
-
-def _file_column(column: Column, dtype: Dtype, file_type: pa.DataType) -> str:
-    """Integers of an outer join are floats in the partitions with a gap, but all files have the type of the `meta`."""
-    is_number = pa.types.is_signed_integer(file_type) or file_type == arrow_type(FLOAT64)
-    if (integers := column.null_indicator) and is_number and normalize_type(file_type) == arrow_type(dtype):
-        # pandas would round a larger integer, so it fails the query.
-        return f"({integers} / CAST({integers} BETWEEN {-_EXACT_FLOAT_MAX} AND {_EXACT_FLOAT_MAX} AS BIGINT))"
-    has_type = normalize_type(file_type) == arrow_type(column.dtype) != pa.timestamp("s")
-    is_supported = has_type and column.kind is not Kind.CATEGORY and same_dtype(column.dtype, dtype)
-    require(is_supported, f"writing {column.dtype} as {file_type}")
-    # A cast would interpret naive timestamps as local time.
-    return f"arrow_cast({column.sql}, 'Int64')" if column.kind is Kind.TIMESTAMP else column.without_nan
-
-
-def require_fixed_dtypes(translate: Translator, names: Collection[str]) -> None:
-    """Declines a write that depends on an assumption, since it runs no query that would check one."""
-    reason = "to_parquet of integers that are floats only in the partitions with a gap or NaT"
-    require(translate.unmatched_checks.keys().isdisjoint(names), reason)
-    require(
-        translate.category_checks.keys().isdisjoint(names),
-        Reason("to_parquet that depends on unknown categories", Code.UNKNOWN_CATEGORIES),
-    )
-
-
 def run_write(client: Client, write: WritePlan) -> None:
-    """Dask's own task writes each partition of CSV that the engine refuses."""
-    written, remaining = set[int](), set[int]()
-    with temporary_folder(write.target.folder, list(write.files), remaining) as folder:
-        queries = (_query_of(write, numbers) for numbers in write.files.values())
-        for number, error in write_files(client, write.target, folder, queries):
-            if error is None:
-                written.add(number)
-                continue
-            if not isinstance(write.table.source, CsvFiles):
-                raise error
-            logger.info("a Python task writes partition %d, since the engine has refused it: %s", number, error)
-            if number + 1 - len(written) > len(written) + _REFUSALS_MAX:
-                break
-        remaining.update(set(range(len(write.files))) - written)
-        if remaining:
-            _write_by_tasks(client, write, folder, sorted(remaining))
+    """Writes all files. If the engine refuses the CSV of a partition, Dask's own task writes that partition."""
+    left_to_tasks: set[int] = set()
+    with temporary_folder(write.target.folder, list(write.files), left_to_tasks) as folder:
+        written = _write_by_queries(client, write, folder)
+        left_to_tasks.update(set(range(len(write.files))) - written)
+        if left_to_tasks:
+            _write_by_tasks(client, write, folder, sorted(left_to_tasks))
 
 
-def _query_of(write: WritePlan, numbers: list[int]) -> Query:
-    tables = {f"{write.table_name}_{i}": select_files(write.table.source, [it]) for i, it in enumerate(numbers)}
-    return " UNION ALL ".join(f"({write.statement.with_suffix(f'_{i}').sql})" for i in range(len(numbers))), tables
+def _write_by_queries(client: Client, write: WritePlan, folder: str) -> set[int]:
+    """Returns the numbers of the output files that the engine has written."""
+    written: set[int] = set()
+    refusals = 0
+    queries = (_make_file_query(write, input_numbers) for input_numbers in write.files.values())
+    for number, error in write_files(client, write.target, folder, queries):
+        if error is None:
+            written.add(number)
+            continue
+        if not isinstance(write.table.source, CsvFiles):
+            raise error
+        logger.info("a Python task writes partition %d, since the engine has refused it: %s", number, error)
+        refusals += 1
+        if refusals - len(written) > _REFUSALS_MAX:
+            break
+    return written
+
+
+def _make_file_query(write: WritePlan, input_numbers: list[int]) -> FileQuery:
+    """Combines one copy of the plan's statement for each input file. The engine keeps the order of the rows in scans of
+    single files and in their union, so the query needs no sort."""
+    selects = []
+    tables: dict[str, TemporaryTable] = {}
+    for position, number in enumerate(input_numbers):
+        suffix = f"_{position}"
+        tables[write.table_name + suffix] = select_files(write.table.source, [number])
+        selects.append(f"({write.statement.with_suffix(suffix).sql})")
+    return FileQuery(" UNION ALL ".join(selects), tables)
+
+
+def select_files(source: NumberedFiles | CsvFiles, numbers: list[int]) -> NumberedFiles | CsvFiles:
+    """Returns a table of only these files of the source. The numbers must be consecutive."""
+    paths = [source.paths[number] for number in numbers]
+    if not isinstance(source, NumberedFiles):
+        return CsvFiles(paths, source.schema, source.delimiter, source.nulls)
+    columns = {}
+    for name, value_by_file in (source.columns or {}).items():
+        columns[name] = [value_by_file[number] for number in numbers]
+    return NumberedFiles(paths, first_number=numbers[0], columns=columns)
 
 
 def write_files(
-    client: Client, target: WriteTarget, folder: str, queries: Iterable[Query]
-) -> Iterator[tuple[int, StarlingError | None]]:
-    """Writes the rows of each query to a file that is named by its number. Yields each number in order, with the
-    query's error if it has failed."""
-    running = deque[tuple[int, "Task"]]()
+    client: Client, target: WriteTarget, folder: str, queries: Iterable[FileQuery]
+) -> Iterator[FileOutcome]:
+    """Writes the rows of each query to a file in `folder`, whose name is the query's number. Runs several queries at
+    once, and yields their outcomes in order."""
+    running: deque[tuple[int, Task]] = deque()
 
-    def finish_oldest() -> tuple[int, StarlingError | None]:
-        number, query = running.popleft()
+    def wait_for_oldest() -> FileOutcome:
+        number, task = running.popleft()
         try:
-            receive_rows(query)
+            receive_rows(task)
         except (ClusterLost, FutureCancelledError):
             raise
         except StarlingError as error:
-            return number, error
-        return number, None
+            return FileOutcome(number, error)
+        return FileOutcome(number, None)
 
     try:
-        for number, (sql, tables) in enumerate(queries):
+        for number, query in enumerate(queries):
             while running and len(running) >= _QUERIES_PER_THREAD * sum(client.nthreads().values()):
-                yield finish_oldest()
+                yield wait_for_oldest()
             path = os.path.join(folder, str(number))
-            running.append((number, start_write(client, sql, tables, path, target.schema, target.compression)))
+            # Only `running` may refer to the task, so that clearing it cancels the query.
+            running.append(
+                (number, start_write(client, query.sql, query.tables, path, target.schema, target.compression))
+            )
         while running:
-            yield finish_oldest()
+            yield wait_for_oldest()
     finally:
         running.clear()
 
 
 def _write_by_tasks(client: Client, write: WritePlan, folder: str, numbers: list[int]) -> None:
-    changes = {"path": folder, "name_function": _TASK_FILE.format, "offset": 0}
-    graph = write.expr.substitute_parameters(changes).optimize(fuse=False).frame.optimize()
-    keys = graph.__dask_keys__()
-    futures = client.get(graph.__dask_graph__(), [keys[number] for number in numbers], sync=False)
+    """Runs Dask's own tasks for these partitions, with the temporary folder as their destination."""
+    redirected = write.expr.substitute_parameters({"path": folder, "name_function": _TASK_FILE.format, "offset": 0})
+    # Dask lowers `ToParquet` to a barrier, whose `frame` has one writing task for each partition.
+    writes = redirected.optimize(fuse=False).frame.optimize()
+    keys = writes.__dask_keys__()
+    futures = client.get(writes.__dask_graph__(), [keys[number] for number in numbers], sync=False)
     for future in futures:
         if error := future.exception():
             raise ReadError(error)
 
 
 @contextlib.contextmanager
-def temporary_folder(parent: str, names: Sequence[str], by_tasks: Collection[int] = ()) -> Iterator[str]:
-    """A folder for files that are named by their numbers. They get their `names` in `parent` once all are complete, so
-    tasks can take over after a failure. By then, `by_tasks` must have the numbers of the files that tasks wrote."""
+def temporary_folder(parent: str, file_names: Sequence[str], written_by_tasks: Collection[int] = ()) -> Iterator[str]:
+    """Yields a hidden folder in `parent`, in which the caller writes files that are named by their numbers.
+
+    If the block succeeds, the files move to `parent` and get their `file_names`. If it fails, `parent` is unchanged, so
+    tasks can take over. `written_by_tasks` is read only after the block, which may add the numbers of files to it.
+    """
     folder = hidden_folder(parent, uuid.uuid4())
     os.mkdir(folder)
     try:
         yield folder
-        temp_names = (_TASK_FILE.format(i) if i in by_tasks else str(i) for i in range(len(names)))
-        temp_paths = [os.path.join(folder, name) for name in temp_names]
-        _publish(temp_paths, [os.path.join(parent, name) for name in names])
+        _publish_files(folder, parent, file_names, written_by_tasks)
     finally:
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def _publish(temp_paths: list[str], paths: list[str]) -> None:
-    for done, (temp_path, path) in enumerate(zip(temp_paths, paths, strict=True)):
+def _publish_files(folder: str, parent: str, file_names: Sequence[str], written_by_tasks: Collection[int]) -> None:
+    for number, name in enumerate(file_names):
+        temporary_name = _TASK_FILE.format(number) if number in written_by_tasks else str(number)
         try:
-            os.replace(temp_path, path)
+            os.replace(os.path.join(folder, temporary_name), os.path.join(parent, name))
         except OSError as error:
-            raise PartlyWritten(f"to_parquet has written only {done} of {len(paths)} files: {error}") from error
-
-
-def select_files(source: NumberedFiles | CsvFiles, numbers: list[int]) -> NumberedFiles | CsvFiles:
-    """The table of these consecutive files."""
-    paths = [source.paths[number] for number in numbers]
-    if isinstance(source, NumberedFiles):
-        columns = {name: [values[number] for number in numbers] for name, values in (source.columns or {}).items()}
-        return NumberedFiles(paths, numbers[0], columns)
-    return CsvFiles(paths, source.schema, source.delimiter, source.nulls)
+            raise PartlyWritten(f"to_parquet has written only {number} of {len(file_names)} files: {error}") from error
