@@ -16,22 +16,39 @@ from starling._settings.native import Mode, read_settings
 if TYPE_CHECKING:
     from starling.client import Client
 
-_OTHER_OPTIONS: Final = ("single_file", "scheduler", "compute_kwargs", "storage_options")
+_UNSUPPORTED_OPTIONS: Final = ("single_file", "scheduler", "compute_kwargs", "storage_options")
 
 
 def may_take_rows_from_engine(client: Client, frame: Any, args: Sequence[Any], options: Mapping[str, Any]) -> bool:
-    """True for a blocking call that writes a new local file for each partition, and none that it reads."""
-    if engine_status() or client._session.no_sql_reason or read_settings().mode is Mode.COMPARE:
+    """True if `frame.to_csv(*args, **options)` blocks, writes a new local file for each partition, and overwrites no
+    file that the frame reads."""
+    is_engine_unavailable = engine_status() or client._session.no_sql_reason
+    if is_engine_unavailable or read_settings().mode is Mode.COMPARE:
         return False
-    if dask.get_annotations() or any(map(options.get, _OTHER_OPTIONS)) or not options.get("compute", True):
+    if dask.get_annotations() or not _are_supported(options):
         return False
-    target = args[0] if args else options.get("filename")
-    if options.get("mode", "wt") not in ("w", "wt") or not isinstance(target, (str, os.PathLike)):
+    filename = args[0] if args else options.get("filename")
+    if not isinstance(filename, (str, os.PathLike)):
         return False
-    pattern = os.path.expanduser(os.fspath(target))
-    if ":" in os.path.splitdrive(pattern)[1]:
+    pattern = os.path.expanduser(os.fspath(filename))
+    if _is_url(pattern):
         return False
     with _fallbacks.optional("the engine's rows for to_csv"):
-        # A name without `*` is that of a folder.
-        return may_feed([frame.expr], [pattern.partition("*")[0]])
+        # Dask puts each partition's number in place of the `*`. A pattern without one names a folder.
+        output_prefix = pattern.partition("*")[0]
+        return may_feed([frame.expr], [output_prefix])
     return False
+
+
+def _are_supported(options: Mapping[str, Any]) -> bool:
+    if any(options.get(name) for name in _UNSUPPORTED_OPTIONS):
+        return False
+    if not options.get("compute", True):
+        return False
+    return options.get("mode", "wt") in ("w", "wt")
+
+
+def _is_url(pattern: str) -> bool:
+    """True if there is a colon, other than that of a drive letter."""
+    _, path = os.path.splitdrive(pattern)
+    return ":" in path

@@ -12,7 +12,10 @@ from starling._frames.tasks.source_tasks import real_dtypes_to_arrow
 
 
 class FragmentResult(FrameExpr):  # type: ignore[misc]
-    """A fragment's result as a Dask expression."""
+    """A fragment's result as a Dask expression.
+
+    `tables` is a :class:`ResultTables`, `example` is the `meta`, and `bounds` has the divisions if they are known.
+    """
 
     _parameters: ClassVar = ["tables", "example", "bounds"]
 
@@ -21,7 +24,8 @@ class FragmentResult(FrameExpr):  # type: ignore[misc]
         return self.example
 
     def _divisions(self) -> tuple[Any, ...]:
-        return self.bounds or (None,) * (len(self.tables.items) + 1)
+        npartitions = len(self.tables.items)
+        return self.bounds or (None,) * (npartitions + 1)
 
     @property
     def unique_partition_mapping_columns_from_shuffle(self) -> Any:
@@ -33,7 +37,8 @@ class FragmentResult(FrameExpr):  # type: ignore[misc]
 
 
 class FromEngine(FragmentResult, BlockwiseIO):  # type: ignore[misc]
-    """Arrow tables, or their futures. The conversion to pandas fuses with its consumer."""
+    """Converts the Arrow tables of a query, or their futures, to pandas. It is blockwise, so Dask fuses the conversion
+    with the step that consumes it."""
 
     _parameters: ClassVar = ["tables", "result_shape", "example", "bounds"]
     _funcname = "from_engine"
@@ -47,14 +52,18 @@ class ResultTables:
     pass."""
 
     def __init__(self, items: list[Any], replaced: Expr, token: str | None = None) -> None:
-        self.items, self.replaced, self.token = items, replaced, token or uuid.uuid4().hex
+        self.items = items
+        """For each partition, a future or a `pyarrow.Table`."""
+        self.replaced = replaced
+        """The expression that the engine has computed."""
+        self.token = token or uuid.uuid4().hex
 
     def __dask_tokenize__(self) -> str:
         return self.token
 
 
 class ToEngine(Blockwise):  # type: ignore[misc]
-    """Converts each partition to Arrow, in the task that computes it."""
+    """Converts the `fields` of each partition to Arrow. Dask fuses this into the task that computes the partition."""
 
     _parameters: ClassVar = ["frame", "fields", "token"]
     _funcname = "to_engine"
@@ -70,23 +79,29 @@ class ToEngine(Blockwise):  # type: ignore[misc]
     def _task(self, name: Any, index: int) -> Any:
         partition = TaskRef((self.frame._name, index))
         if self.frame.ndim == 2:
-            return Task(name, convert.frame_to_arrow, partition, index, self.fields, tuple(self._meta.columns))
-        return Task(name, convert.to_arrow, partition, index, self.fields, 1)
+            columns = tuple(self._meta.columns)
+            return Task(name, convert.frame_to_arrow, partition, index, self.fields, columns)
+        ndim = 1
+        return Task(name, convert.to_arrow, partition, index, self.fields, ndim)
 
 
 class ToEngineWithDtypes(ToEngine):
-    """Reports the dtypes of each partition, which may differ from `meta`."""
+    """Like `ToEngine`, but accepts other dtypes than those in `meta`, and reports them in the Arrow metadata."""
 
     def _task(self, name: Any, index: int) -> Any:
         columns = tuple(self._meta.columns) if self.frame.ndim == 2 else None
-        return Task(name, real_dtypes_to_arrow, TaskRef((self.frame._name, index)), index, self.fields, columns)
+        partition = TaskRef((self.frame._name, index))
+        return Task(name, real_dtypes_to_arrow, partition, index, self.fields, columns)
 
 
 def is_in_client(expr: Expr) -> bool:
     """True for the result of a fragment whose rows have been fetched."""
+    # An Arrow table has a schema, and a future has none.
     return isinstance(expr, FromEngine) and hasattr(expr.tables.items[0], "schema")
 
 
 def local_result(expr: Expr) -> Any:
     """Converts a result that is already in the client to pandas. Any other expression is returned unchanged."""
-    return convert.to_pandas(expr.tables.items[0], expr.result_shape) if is_in_client(expr) else expr
+    if is_in_client(expr):
+        return convert.to_pandas(expr.tables.items[0], expr.result_shape)
+    return expr

@@ -25,36 +25,40 @@ if TYPE_CHECKING:
 
 
 @dataclass(eq=False)
-class Copy:
+class ArrowCopy:
+    """Some fields of a persisted frame, as Arrow partitions on the workers."""
+
     source: str
     """The name of the frame's expression."""
     fields: Sequence[Field]
     futures: Sequence[Future]
     nbytes: int
-    """An estimate."""
+    """An estimate, which assumes that all fields of the frame have the same size."""
     last_use: int
+    """A value of `_use_counter`."""
 
     def has_fields(self, fields: Sequence[Field]) -> bool:
         return set(map(repr, fields)) <= set(map(repr, self.fields))
 
-    def is_settled(self) -> bool:
-        """False while a computation owns the tasks, since its failure would cancel them."""
+    def is_reusable(self) -> bool:
+        """False until the tasks have finished and their computation has ended, since its failure would cancel them."""
         return all(future.status == "finished" and future._task.owner is None for future in self.futures)
 
 
-_copies: Final[weakref.WeakKeyDictionary[Future, list[Copy]]] = weakref.WeakKeyDictionary()
-"""By a frame's first partition, whose lifetime bounds the entry."""
-_uses: Final = itertools.count()
+_copies: Final[weakref.WeakKeyDictionary[Future, list[ArrowCopy]]] = weakref.WeakKeyDictionary()
+"""The copies of each frame. The key is the frame's first partition, so they are released with the frame."""
+_use_counter: Final = itertools.count()
 _lock: Final = threading.Lock()
 
 
-def find_copy(client: Client, table: PersistedTable, fields: Sequence[Field]) -> Copy | None:
-    """A copy that has these fields, and perhaps more."""
+def find_copy(client: Client, table: PersistedTable, fields: Sequence[Field]) -> ArrowCopy | None:
+    """Returns a copy of the table that has at least these fields."""
     with _lock:
-        for copy in _copies.get(persisted_futures(table.expr)[0], ()):
-            is_same = copy.source == table.expr._name and copy.futures[0].client is client
-            if is_same and copy.has_fields(fields) and copy.is_settled():
-                copy.last_use = next(_uses)
+        first_partition = persisted_futures(table.expr)[0]
+        for copy in _copies.get(first_partition, ()):
+            is_same_table = copy.source == table.expr._name and copy.futures[0].client is client
+            if is_same_table and copy.has_fields(fields) and copy.is_reusable():
+                copy.last_use = next(_use_counter)
                 return copy
     return None
 
@@ -62,39 +66,51 @@ def find_copy(client: Client, table: PersistedTable, fields: Sequence[Field]) ->
 def keep_copy(
     client: Client, costs: CostModel, table: PersistedTable, fields: Sequence[Field], futures: Sequence[Future]
 ) -> None:
-    """Unless it is large. A frame's copies have at most as many columns as the frame."""
+    """Keeps the futures of these converted fields, if they fit in the cluster's spare memory.
+
+    Older copies are evicted, so that a frame's copies are no larger than the frame, and all copies fit together.
+    """
     partitions = persisted_futures(table.expr)
-    # The codes of categories depend on what a computation has found out.
-    has_codes = any(kind_of(field.dtype) is Kind.CATEGORY for field in fields)
-    has_size = any(future.done() for future in partitions)
-    if has_codes or not has_size or has_journal():
+    # The codes of a categorical depend on the categories that one computation has found.
+    has_categoricals = any(kind_of(field.dtype) is Kind.CATEGORY for field in fields)
+    # The frame's size is estimated from its finished partitions.
+    is_size_known = any(future.done() for future in partitions)
+    # Reusing a copy would change the tasks of a job, which its journal must recognize.
+    if has_categoricals or not is_size_known or has_journal():
         return
-    frame_bytes, nbytes_max = costs.input_bytes([table.expr]), spare_bytes(client)
-    new = Copy(table.expr._name, fields, futures, frame_bytes * len(fields) // len(table.fields), next(_uses))
-    if new.nbytes > nbytes_max:
+
+    frame_bytes = costs.input_bytes([table.expr])
+    total_bytes_max = spare_bytes(client)
+    copy_bytes = frame_bytes * len(fields) // len(table.fields)
+    new_copy = ArrowCopy(table.expr._name, fields, futures, copy_bytes, last_use=next(_use_counter))
+    if copy_bytes > total_bytes_max:
         return
     with _lock:
-        own = _copies.setdefault(partitions[0], [])
-        own[:] = [copy for copy in own if not new.has_fields(copy.fields)]
-        _evict([own], frame_bytes - new.nbytes)
-        _evict(list(_copies.values()), nbytes_max - new.nbytes)
-        own.append(new)
+        frame_copies = _copies.setdefault(partitions[0], [])
+        frame_copies[:] = [copy for copy in frame_copies if not new_copy.has_fields(copy.fields)]
+        _evict([frame_copies], frame_bytes - copy_bytes)
+        _evict(list(_copies.values()), total_bytes_max - copy_bytes)
+        frame_copies.append(new_copy)
     client._session.cancel_listeners.add(_drop_cancelled)
 
 
 def _drop_cancelled() -> None:
-    """A program may cancel a frame to which it still refers."""
+    """Drops the copies of cancelled frames. The program may still refer to such a frame, which keeps its weak key."""
     with _lock:
         for partition in list(_copies):
             if partition.cancelled():
                 _copies.pop(partition, None)
 
 
-def _evict(groups: list[list[Copy]], nbytes_max: int) -> None:
-    """Removes the copies that were used least recently, until the others have this size."""
-    pairs = [(copy, group) for group in groups for copy in group]
-    nbytes = sum(copy.nbytes for copy, _ in pairs)
-    for copy, group in sorted(pairs, key=lambda pair: pair[0].last_use):
-        if nbytes > nbytes_max:
-            group.remove(copy)
-            nbytes -= copy.nbytes
+def _evict(copy_lists: list[list[ArrowCopy]], nbytes_max: int) -> None:
+    """Removes the least recently used copies from these lists, until the rest take at most `nbytes_max` together."""
+    list_by_copy: dict[ArrowCopy, list[ArrowCopy]] = {}
+    for copies in copy_lists:
+        for copy in copies:
+            list_by_copy[copy] = copies
+    nbytes = sum(copy.nbytes for copy in list_by_copy)
+    for copy in sorted(list_by_copy, key=lambda candidate: candidate.last_use):
+        if nbytes <= nbytes_max:
+            break
+        list_by_copy[copy].remove(copy)
+        nbytes -= copy.nbytes

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from dataclasses import replace
 
-from starling._frames.expressions import operation_of, walk
+from starling._frames.expressions import Expr, operation_of, walk
 from starling._frames.plan.costs import HEAVY_OPERATIONS
 from starling._frames.plan.nodes import Plan, PlanRequest
 from starling._frames.run.loop import make_plan
@@ -15,18 +15,53 @@ from starling._frames.write.writing import WritePlan
 
 
 def plan_separate_writes(request: PlanRequest) -> list[Plan] | None:
-    """A plan for each root, if the engine runs each, they share no costly step, and none writes where another reads."""
-    costly = [it._name for root in request.roots for it in walk([root]) if operation_of(it) in HEAVY_OPERATIONS]
-    if len(set(costly)) < len(costly):
+    """Returns a plan for each root of the request, all of which are a `ToParquet`.
+
+    Returns None unless the engine runs each write and reads its inputs itself, the writes share no costly step, and
+    none of them writes into a folder from which one of them reads.
+    """
+    if _share_heavy_step(request.roots):
         return None
-    plans, folders, paths = list[Plan](), list[str](), list[str]()
+    plans = []
+    output_folders = []
+    input_folders: set[str] = set()
     for root in request.roots:
-        plans.append(plan := make_plan(replace(request, roots=[root], is_result=True, findings=Findings())))
-        names = plan.write.statement.names if isinstance(plan.write, WritePlan) else plan.translator.tables
-        tables = [table for name, table in plan.translator.tables.items() if name in names]
-        if not plan.write or not all(isinstance(it, FileTable) for it in tables):
+        plan = make_plan(replace(request, roots=[root], is_result=True, findings=Findings()))
+        input_paths = _find_input_paths(plan)
+        if not plan.write or input_paths is None:
             return None
-        folders.append(os.path.join(os.path.realpath(plan.write.target.folder), ""))
-        paths += {os.path.dirname(path) for it in tables if isinstance(it, FileTable) for path in it.paths}
-    is_read = any(os.path.join(os.path.realpath(path), "").startswith(tuple(folders)) for path in paths)
-    return None if is_read else plans
+        plans.append(plan)
+        output_folders.append(_resolve_folder(plan.write.target.folder))
+        input_folders.update(map(os.path.dirname, input_paths))
+
+    for folder in input_folders:
+        if _resolve_folder(folder).startswith(tuple(output_folders)):
+            return None
+    return plans
+
+
+def _share_heavy_step(roots: list[Expr]) -> bool:
+    """True if two roots need the same join, grouping, reduction or sort, which separate plans would compute twice."""
+    heavy_steps = []
+    for root in roots:
+        heavy_steps += [expr._name for expr in walk([root]) if operation_of(expr) in HEAVY_OPERATIONS]
+    return len(set(heavy_steps)) < len(heavy_steps)
+
+
+def _find_input_paths(plan: Plan) -> list[str] | None:
+    """Returns the files that the plan reads, or None if tasks provide one of its tables."""
+    tables = plan.translator.tables
+    if isinstance(plan.write, WritePlan):
+        used_names = plan.write.statement.names
+        tables = {name: table for name, table in tables.items() if name in used_names}
+    paths = []
+    for table in tables.values():
+        if not isinstance(table, FileTable):
+            return None
+        paths += table.paths
+    return paths
+
+
+def _resolve_folder(folder: str) -> str:
+    """Returns the real path with a final separator, so that `out` is not a prefix of `output`."""
+    return os.path.join(os.path.realpath(folder), "")
