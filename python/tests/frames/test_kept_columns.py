@@ -11,7 +11,7 @@ import pytest
 from waiting import until
 
 import starling
-from starling._frames.run import execution, kept_columns
+from starling._frames.run import kept_columns, plan_tables
 
 pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 
@@ -22,13 +22,13 @@ OFFSETS = itertools.count(1)
 @pytest.fixture
 def copies(monkeypatch):
     """The columns of each conversion."""
-    made, keep = [], execution.keep_copy
+    made, keep = [], plan_tables.keep_copy
 
     def record(client, costs, table, fields, futures):
         made.append("".join(field.key for field in fields if field.source == "column"))
         keep(client, costs, table, fields, futures)
 
-    monkeypatch.setattr(execution, "keep_copy", record)
+    monkeypatch.setattr(plan_tables, "keep_copy", record)
     return made
 
 

@@ -204,10 +204,10 @@ def test_categorize_and_its_uses(rows):
 def test_a_join_hashes_all_of_its_keys(rows, monkeypatch, is_filtered):
     joins, fetch_rows = [], execution.fetch_rows
 
-    def explain_and_fetch(client, sql, tables, *others):
+    def explain_and_fetch(client, sql, tables, **options):
         plan = "\n".join(fetch_rows(client, f"EXPLAIN {sql}", tables).columns[-1].to_pylist())
         joins.extend(line for line in plan.splitlines() if "JoinExec" in line)
-        return fetch_rows(client, sql, tables, *others)
+        return fetch_rows(client, sql, tables, **options)
 
     monkeypatch.setattr(execution, "fetch_rows", explain_and_fetch)
     joined = rows[["k", "s", "n"]].merge(rows[["k", "s", "n"]], on=["k", "s"])

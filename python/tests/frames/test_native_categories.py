@@ -9,7 +9,7 @@ from frame_comparison import strict_difference
 
 import starling
 from starling._frames.compute import outcomes
-from starling._frames.run import execution
+from starling._frames.run import plan_tables
 
 pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 
@@ -37,8 +37,8 @@ def rows(request, tmp_path):
 @pytest.fixture
 def reads(monkeypatch):
     """The number of partitions of each source that tasks have handed to the engine."""
-    counts, make = [], execution.SourcePartitions
-    monkeypatch.setattr(execution, "SourcePartitions", lambda *args: counts.append(len(args[0])) or make(*args))
+    counts, make = [], plan_tables.SourcePartitions
+    monkeypatch.setattr(plan_tables, "SourcePartitions", lambda *args: counts.append(len(args[0])) or make(*args))
     return counts
 
 

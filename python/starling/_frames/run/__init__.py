@@ -1,1 +1,1 @@
-"""Runs a plan. `loop` plans it again until it is done, or tasks take over."""
+"""Runs a plan. `execution` makes one attempt, and `loop` plans again until one succeeds or Python tasks take over."""
