@@ -24,7 +24,7 @@ from starling._frames.settings import find_outdated_package
 from starling._graph import snapshot
 from starling._shuffle import stages
 from starling._shuffle.frames import planning
-from starling._shuffle.frames.tasks import Shuffle, _agrees_with_dask
+from starling._shuffle.frames.tasks import FrameShuffle, _agrees_with_dask
 from starling.errors import StarlingError
 
 pytestmark = [pytest.mark.full_program, pytest.mark.own_cluster]
@@ -150,7 +150,7 @@ def test_many_divisions_are_sent_once(monkeypatch):
 
 @needs_expressions
 def test_a_merge_on_columns_sends_no_labels(monkeypatch):
-    drops_labels, exchange_layer = {}, Shuffle.exchange_layer
+    drops_labels, exchange_layer = {}, FrameShuffle.exchange_layer
 
     def record(shuffle):
         drops_labels[shuffle.name] = shuffle.label_groups is not None
@@ -159,7 +159,7 @@ def test_a_merge_on_columns_sends_no_labels(monkeypatch):
     merged = table().merge(rates(), on="key")
     # The self-check has a shuffle of its own.
     assert _agrees_with_dask()
-    monkeypatch.setattr(Shuffle, "exchange_layer", record)
+    monkeypatch.setattr(FrameShuffle, "exchange_layer", record)
     merged.compute()
     assert list(drops_labels.values()) == [True, True]
 

@@ -1,82 +1,113 @@
 """Writes the Parquet file of a partition that does not fit in memory. These functions run on workers.
 
-Each slice goes to a file in a hidden folder. One task then copies their row groups, and removes the folder.
+Each slice of the partition goes to a file in a hidden folder. One task then copies their row groups into the final
+file, and removes the folder. With `partition_on`, there is such a file in the subfolder of each key.
+
+The parameter `write` is the callable with which Dask's `to_parquet` writes a partition. It holds the options.
 """
 
 from __future__ import annotations
 
 import contextlib
 import copy
+import itertools
 import posixpath
-from typing import Any
+from typing import Any, Final
 
 import pandas as pd
 import pyarrow.parquet as pq
 
 from starling._protocol.portable_functions import PortableFunction
-from starling._shuffle.frames.stale_files import file_name, mark_end, write_manifest
+from starling._shuffle.frames.stale_files import PartitionWriter, file_name, mark_end, write_manifest
+
+_NON_WRITER_OPTIONS: Final = ("fmd", "index_cols", "schema", "custom_metadata", "row_group_size")
+"""The options in `write.kwargs_pass` that are not for the constructor of `ParquetWriter`."""
 
 
 @PortableFunction
-def write_slice(write: Any, frame: pd.DataFrame, hidden: str, name: str) -> list[str]:
-    """Calls the function of Dask's `to_parquet` for the folder `hidden`. Returns paths relative to that."""
+def write_slice(write: PartitionWriter, frame: pd.DataFrame, hidden: str, name: str) -> list[str]:
+    # Writes one slice to the folder `hidden`, under this file name. Returns the files' paths relative to that folder.
     write = copy.copy(write)
-    write.path, write.name_function, write.write_metadata_file = hidden, lambda _: name, True
+    write.path = hidden
+    write.name_function = lambda _: name
+    # This makes Dask return the metadata, which has the paths. The metadata file itself is written by another task.
+    write.write_metadata_file = True
     write.fs.mkdirs(hidden, exist_ok=True)
     metadata = write(frame, (0,))[0]["meta"]
     if not write.partition_on:
         return [name]
-    groups = range(0 if metadata is None else metadata.num_row_groups)
-    return list(dict.fromkeys(metadata.row_group(number).column(0).file_path for number in groups))
+    if metadata is None:
+        return []
+    paths = [metadata.row_group(number).column(0).file_path for number in range(metadata.num_row_groups)]
+    return list(dict.fromkeys(paths))
 
 
 @PortableFunction
-def combine_slices(write: Any, partition: int, hidden: str, manifests: str | None, *slices: list[str]) -> list[Any]:
-    """Returns what Dask's function would for the whole partition. For the folder `manifests`, see `stale_files`."""
-    name, files = file_name(write, partition), write.fs
-    by_folder: dict[str, list[str]] = {}
-    for path in (path for paths in slices for path in paths):
-        by_folder.setdefault(posixpath.dirname(path), []).append(f"{hidden}/{path}")
-    manifest = [] if manifests is None else [write_manifest(write, partition, manifests, name, by_folder)]
-    collected: list[Any] = []
+def combine_slices(
+    write: PartitionWriter, partition: int, hidden: str, manifests: str | None, *slices: list[str]
+) -> list[Any]:
+    # Combines the files that `write_slice` has returned. The result is what `write` would return for the whole
+    # partition. If there is a folder for `manifests`, the result ends with the path of a manifest: see `stale_files`.
+    name = file_name(write, partition)
+    filesystem = write.fs
+    paths_by_subfolder: dict[str, list[str]] = {}
+    for path in itertools.chain(*slices):
+        paths_by_subfolder.setdefault(posixpath.dirname(path), []).append(f"{hidden}/{path}")
+
+    manifest = None
+    if manifests is not None:
+        manifest = write_manifest(write, partition, manifests, name, paths_by_subfolder)
+    file_metadata = []
     try:
-        for folder, paths in by_folder.items():
-            files.mkdirs(posixpath.join(write.path, folder), exist_ok=True)
-            collected.append(_copy_row_groups(write, paths, posixpath.join(folder, name)))
+        for subfolder, paths in paths_by_subfolder.items():
+            filesystem.mkdirs(posixpath.join(write.path, subfolder), exist_ok=True)
+            file_metadata.append(_copy_row_groups(write, paths, posixpath.join(subfolder, name)))
     finally:
-        if manifest:
-            mark_end(write, manifest[0])
-    for paths in by_folder.values():
-        files.rm(paths)
+        if manifest is not None:
+            mark_end(write, manifest)
+
+    for paths in paths_by_subfolder.values():
+        filesystem.rm(paths)
     # An object store has no folder left, or may refuse to list it.
     with contextlib.suppress(OSError):
-        files.rm(hidden, recursive=True)
-    for metadata in collected[1:]:
-        collected[0].append_row_groups(metadata)
-    if not write.write_metadata_file:
-        return manifest
-    result = {"meta": collected[0] if collected else None}
-    return [result | {"schema": write.kwargs_pass["schema"]} if partition == 0 else result, *manifest]
+        filesystem.rm(hidden, recursive=True)
+
+    for metadata in file_metadata[1:]:
+        file_metadata[0].append_row_groups(metadata)
+    result: list[Any] = []
+    if write.write_metadata_file:
+        entry = {"meta": file_metadata[0] if file_metadata else None}
+        if partition == 0:
+            entry["schema"] = write.kwargs_pass["schema"]
+        result.append(entry)
+    if manifest is not None:
+        result.append(manifest)
+    return result
 
 
 @PortableFunction
-def _copy_row_groups(write: Any, paths: list[str], relative_path: str) -> Any:
-    files, collected = write.fs, list[Any]()
-    for path in (path for path in paths if not files.exists(path)):
-        raise FileNotFoundError(f"this worker does not find {path}: write to a folder that all workers share")
-    of_dask = ("fmd", "index_cols", "schema", "custom_metadata", "row_group_size")
-    options = {name: value for name, value in write.kwargs_pass.items() if name not in of_dask}
-    with files.open(paths[0], "rb") as file:
+def _copy_row_groups(write: PartitionWriter, paths: list[str], relative_path: str) -> pq.FileMetaData:
+    # Copies the files into one file of the data set, one row group at a time. Returns the new file's metadata.
+    filesystem = write.fs
+    for path in paths:
+        if not filesystem.exists(path):
+            raise FileNotFoundError(f"this worker does not find {path}: write to a folder that all workers share")
+    options = {name: value for name, value in write.kwargs_pass.items() if name not in _NON_WRITER_OPTIONS}
+    with filesystem.open(paths[0], "rb") as file:
         schema = pq.ParquetFile(file).schema_arrow
+    collector: list[pq.FileMetaData] = []
     with (
-        files.open(files.sep.join([write.path, relative_path]), "wb") as output,
-        pq.ParquetWriter(output, schema, metadata_collector=collected, **options) as writer,
+        filesystem.open(filesystem.sep.join([write.path, relative_path]), "wb") as output,
+        pq.ParquetWriter(output, schema, metadata_collector=collector, **options) as writer,
     ):
         for path in paths:
-            with files.open(path, "rb") as file:
+            with filesystem.open(path, "rb") as file:
                 reader = pq.ParquetFile(file)
-                for group in range(reader.num_row_groups if reader.metadata.num_rows else 0):
-                    rows = reader.read_row_group(group, use_threads=False).cast(schema)
+                if not reader.metadata.num_rows:
+                    continue
+                for number in range(reader.num_row_groups):
+                    rows = reader.read_row_group(number, use_threads=False).cast(schema)
                     writer.write_table(rows, row_group_size=max(1, len(rows)))
-    collected[0].set_file_path(relative_path)
-    return collected[0]
+    metadata = collector[0]
+    metadata.set_file_path(relative_path)
+    return metadata

@@ -1,7 +1,7 @@
-"""The sizes of a shuffle's partitions, estimated from a small summary of each source.
+"""Estimates the sizes of a shuffle's partitions from a small summary of each source, and checks that they fit.
 
-A summary lists only a source's largest shares. Its other targets count with their mean, so the cost of all summaries
-grows with sources plus targets.
+A *share* is the number of bytes that one source has for a slot or a bundle. A summary lists only the source's largest
+shares, and the mean of the others. So the size of all summaries grows only with sources plus targets.
 """
 
 from __future__ import annotations
@@ -24,101 +24,138 @@ from starling._protocol.portable_functions import PortableFunction
 from starling.errors import StarlingError
 
 Shares: TypeAlias = tuple[dict[int, int], float]
-"""The bytes that a source has for some slots or bundles, and the mean for the others."""
+"""The largest shares of a source by their slots or bundles, and the mean of its other shares."""
+SourceSizes: TypeAlias = dict[str, Any]
+"""The part of a source's summary that `summarize_sizes` returns:
+
+- "slots" and "bundles" have its `Shares`.
+- "frequent" has the largest slot, the most frequent key in it, and the bytes of that key's rows. It may be None.
+- "memory_ratio" is the least memory that a read needs for each byte of a share. It is None without rows.
+"""
 
 _LISTED_MAX: Final = 64
+"""The most shares that a summary lists, and the most partitions that are suspects."""
 _LISTED_RATIO: Final = 1.3
 """A share is listed if it exceeds the mean by this factor."""
 _SAMPLE_ROWS: Final = 128
+"""The most rows that are sampled, to find the size of Python objects or the most frequent key."""
 _KEY_BYTES_MIN: Final = 1024 * 1024
-"""A write looks for the most frequent key of a target if such shares of all sources would add up to this."""
+"""A write looks for the most frequent key of a slot only if its share, times the number of sources, is this large."""
 _KEY_CHARACTERS_MAX: Final = 200
+"""The description of a key is truncated to this length."""
 _PEAK_RATIO: Final = 1.25
 """A read may briefly exceed its worker's limit by this factor, since the memory is only sampled."""
 
 
 @PortableFunction
 def frame_bytes(frame: pd.DataFrame) -> int:
-    """The memory of a frame's rows, without categories."""
+    # Returns the memory of a frame's rows, without categories.
     return sum(_array_and_object_bytes(frame))
 
 
 @PortableFunction
 def _array_and_object_bytes(frame: pd.DataFrame) -> tuple[int, int]:
-    """The second figure is too high if rows share their objects."""
-    is_plain = frame.index.nlevels == 1 and type(frame.index) is not pd.RangeIndex
-    labels = _array_bytes(frame.index.array) if is_plain else (8 * len(frame), 0)
-    arrays, objects = zip(labels, *(_array_bytes(array) for array, _ in blocks_of(frame)), strict=True)
-    return sum(arrays), sum(objects)
+    # Returns the bytes of a frame's arrays, and those of the Python objects in them. The second figure is too high if
+    # some rows share their objects.
+    if frame.index.nlevels == 1 and type(frame.index) is not pd.RangeIndex:
+        array_bytes, object_bytes = _array_bytes(frame.index.array)
+    else:
+        # A shuffle turns a `RangeIndex` into integers of 8 bytes. A `MultiIndex` is counted alike.
+        array_bytes = 8 * len(frame)
+        object_bytes = 0
+    for block, _ in blocks_of(frame):
+        in_array, in_objects = _array_bytes(block)
+        array_bytes += in_array
+        object_bytes += in_objects
+    return array_bytes, object_bytes
 
 
 @PortableFunction
 def _array_bytes(array: Any) -> tuple[int, int]:
-    array = array.to_numpy() if type(array) is pd.arrays.NumpyExtensionArray else array
-    if (buffers := buffers_of(array)) is not None:
+    # Like `_array_and_object_bytes`, for one block or index. The size of objects is estimated from their pickles.
+    if type(array) is pd.arrays.NumpyExtensionArray:
+        array = array.to_numpy()
+    buffers = buffers_of(array)
+    if buffers is not None:
         return sum(buffer.nbytes for buffer in buffers), 0
     rows = array.shape[-1]
     if rows < 2 or isinstance(array, pd.arrays.ArrowExtensionArray):
         return int(array.nbytes), 0
     sample = np.arange(0, rows, 1 + rows // _SAMPLE_ROWS)
     try:
-        # The difference omits objects that all rows share.
-        full, half = (len(cloudpickle.dumps(array.T.take(it, axis=0))) for it in (sample, sample[::2]))
+        # The difference between the pickles of the sample and of its half omits the objects that all rows share.
+        full = len(cloudpickle.dumps(array.T.take(sample, axis=0)))
+        half = len(cloudpickle.dumps(array.T.take(sample[::2], axis=0)))
+        difference = max(0, full - half)
     except Exception:
-        # Such objects can still pass between the threads of one process.
-        full = half = 0
-    return int(array.nbytes), int(max(0, full - half) * rows // (len(sample) // 2))
+        # Objects that cannot be pickled can still pass between the threads of one process.
+        difference = 0
+    return int(array.nbytes), int(difference * rows // (len(sample) // 2))
 
 
 @PortableFunction
 def summarize_sizes(
     frame: pd.DataFrame, order: np.ndarray, counts: np.ndarray, record_bytes: int, settings: SimpleNamespace
-) -> dict[str, Any]:
-    """The shares by slot and by bundle, the frequent key of the largest slot, and the least memory that a read needs
-    for each byte of a share. `order` sorts the rows by slot."""
-    arrays, objects = _array_and_object_bytes(frame)
-    sizes = counts * ((arrays + objects) / max(1, len(frame)))
-    needed = max(arrays, (arrays + record_bytes * len(frame)) / _PEAK_RATIO)
-    ratio = needed / (arrays + objects) if len(order) else None
-    slots = bundles = _largest_shares(sizes)
+) -> SourceSizes:
+    # `order` sorts the frame's rows by slot, and `counts` has the number of rows in each slot.
+    array_bytes, object_bytes = _array_and_object_bytes(frame)
+    total_bytes = array_bytes + object_bytes
+    sizes = counts * (total_bytes / max(1, len(frame)))
+    # A read must hold its arrays, and for a moment also the records that it decodes. Objects do not count, since their
+    # estimate may be too high.
+    peak_bytes = array_bytes + record_bytes * len(frame)
+    needed_bytes = max(array_bytes, peak_bytes / _PEAK_RATIO)
+    memory_ratio = needed_bytes / total_bytes if len(order) else None
+
+    slots = _largest_shares(sizes)
+    bundles = slots
     if settings.width > 1:
         bundles = _largest_shares(np.add.reduceat(sizes, np.arange(0, len(sizes), settings.width)))
-    slot, frequent = int(counts.argmax()), None
-    is_large = settings.count == 1 or counts[slot] * settings.count > _LISTED_RATIO * len(frame)
-    if is_large and sizes[slot] * settings.source_count >= _KEY_BYTES_MIN:
-        rows = order[counts[:slot].sum() :][: counts[slot] : 1 + counts[slot] // _SAMPLE_ROWS]
-        if keys := _describe_keys(frame, rows, settings.key_columns):
-            ((key, count),) = Counter(keys).most_common(1)
-            frequent = slot, key, float(sizes[slot]) * count / len(keys)
-    return {"slots": slots, "bundles": bundles, "frequent": frequent, "memory_ratio": ratio}
+
+    # The frequent key only serves the message about a partition that is too large.
+    frequent = None
+    slot = int(counts.argmax())
+    is_skewed = settings.count == 1 or counts[slot] * settings.count > _LISTED_RATIO * len(frame)
+    if is_skewed and sizes[slot] * settings.source_count >= _KEY_BYTES_MIN:
+        start = counts[:slot].sum()
+        step = 1 + counts[slot] // _SAMPLE_ROWS
+        keys = _describe_keys(frame, order[start : start + counts[slot] : step], settings.key_columns)
+        if keys:
+            key, count = Counter(keys).most_common(1)[0]
+            frequent = (slot, key, float(sizes[slot]) * count / len(keys))
+    return {"slots": slots, "bundles": bundles, "frequent": frequent, "memory_ratio": memory_ratio}
 
 
 @PortableFunction
 def _largest_shares(sizes: np.ndarray) -> Shares:
     listed = np.flatnonzero(sizes > _LISTED_RATIO * sizes.mean())
-    listed = listed[np.argsort(-sizes[listed], kind="stable")[:_LISTED_MAX]]
-    mean = (sizes.sum() - sizes[listed].sum()) / (len(sizes) - len(listed))
-    return dict(zip(listed.tolist(), sizes[listed].astype("i8").tolist(), strict=True)), float(mean)
+    largest_first = np.argsort(-sizes[listed], kind="stable")
+    listed = listed[largest_first[:_LISTED_MAX]]
+    listed_sizes = sizes[listed]
+    mean = (sizes.sum() - listed_sizes.sum()) / (len(sizes) - len(listed))
+    return dict(zip(listed.tolist(), listed_sizes.astype("i8").tolist(), strict=True)), float(mean)
 
 
 @PortableFunction
 def _describe_keys(frame: pd.DataFrame, rows: np.ndarray, columns: Sequence[Any]) -> list[str]:
-    """A key that is not a column is the index."""
-    texts = []
+    # Returns a string like "city='Oslo', year=2020" for each of these rows. A name that is no column means the index.
+    names = list(frame.columns)
+    texts_by_column = []
     for name in columns:
-        values = frame.iloc[:, list(frame.columns).index(name)] if name in list(frame.columns) else frame.index
-        texts.append([f"{name}={value!r}" for value in values.take(rows).tolist()])
-    return [", ".join(key)[:_KEY_CHARACTERS_MAX] for key in zip(*texts, strict=True)]
+        values = frame.iloc[:, names.index(name)] if name in names else frame.index
+        texts_by_column.append([f"{name}={value!r}" for value in values.take(rows).tolist()])
+    return [", ".join(texts)[:_KEY_CHARACTERS_MAX] for texts in zip(*texts_by_column, strict=True)]
 
 
 @PortableFunction
-def collect_sizes(summaries: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def collect_sizes(summaries: list[dict[str, Any]]) -> list[SourceSizes]:
+    # Selects what the client's planner needs of the summaries.
     return [summary["sizes"] for summary in summaries]
 
 
 @PortableFunction
 def total_sizes(shares: Sequence[Shares], count: int) -> np.ndarray:
-    """The bytes of each of `count` slots or bundles."""
+    # Adds up the shares of all sources, and returns the bytes of each of `count` slots or bundles.
     totals = np.full(count, sum(mean for _, mean in shares), "f8")
     for listed, mean in shares:
         totals[list(listed)] += np.array(list(listed.values())) - mean
@@ -126,15 +163,17 @@ def total_sizes(shares: Sequence[Shares], count: int) -> np.ndarray:
 
 
 @PortableFunction
-def check_sizes(sizes: list[dict[str, Any]], targets: Sequence[int], limit: SimpleNamespace) -> dict[int, str]:
-    """Raises an error if a partition cannot fit in `limit.nbytes`, and warns if `limit.copies` of it would not. It
-    skips `limit.split`. Returns the targets of the second kind, each with the error for `suspects.check_attempts`."""
-    totals = total_sizes([it["slots"] for it in sizes], len(targets))
+def check_sizes(sizes: list[SourceSizes], targets: Sequence[int], limit: SimpleNamespace) -> dict[int, str]:
+    # Raises an error if a partition cannot fit in the largest worker, and warns if it may not. Returns the targets of
+    # the second kind, each with the error for `suspects.check_attempts`.
+    # `ShufflePlanner._limit_sizes` describes the limit.
+    totals = total_sizes([source["slots"] for source in sizes], len(targets))
     totals[list(limit.split)] = 0
-    ratio = min((it["memory_ratio"] for it in sizes if it["memory_ratio"]), default=0)
-    largest = np.argsort(-totals, kind="stable")[:_LISTED_MAX].tolist()
-    slots = [slot for slot in largest if totals[slot] * max(ratio, limit.copies) > limit.nbytes]
-    if not slots:
+    memory_ratio = min((source["memory_ratio"] for source in sizes if source["memory_ratio"]), default=0)
+    copies = max(memory_ratio, limit.copies)
+    largest_slots = np.argsort(-totals, kind="stable")[:_LISTED_MAX].tolist()
+    suspect_slots = [slot for slot in largest_slots if totals[slot] * copies > limit.nbytes]
+    if not suspect_slots:
         return {}
 
     def describe(slot: int, verb: str) -> str:
@@ -144,28 +183,37 @@ def check_sizes(sizes: list[dict[str, Any]], targets: Sequence[int], limit: Simp
             f"{_remedy(sizes, slot, totals[slot])}"
         )
 
-    # Every release exports the functions that are used here.
+    # No module may import the package's exports. Every release has the two that are used here.
     starling = sys.modules["starling"]
-    if totals[slots[0]] * ratio > limit.nbytes and dask.config.get("distributed.worker.memory.terminate", True):
+    largest = suspect_slots[0]
+    cannot_fit = totals[largest] * memory_ratio > limit.nbytes
+    if cannot_fit and dask.config.get("distributed.worker.memory.terminate", True):
         # A larger worker may have joined since the submission.
         workers = starling.get_client().scheduler_info(n_workers=-1)["workers"].values()
-        if all((it["memory_limit"] or math.inf) <= limit.announced_bytes for it in workers):
-            raise StarlingError(describe(slots[0], "cannot"))
-    starling.warn(describe(slots[0], "may not"), RuntimeWarning)
-    return {targets[slot]: f"a task was killed for its memory: {describe(slot, 'does not')}" for slot in slots}
+        if all((worker["memory_limit"] or math.inf) <= limit.announced_bytes for worker in workers):
+            raise StarlingError(describe(largest, "cannot"))
+    starling.warn(describe(largest, "may not"), RuntimeWarning)
+    errors = {}
+    for slot in suspect_slots:
+        errors[targets[slot]] = f"a task was killed for its memory: {describe(slot, 'does not')}"
+    return errors
 
 
 @PortableFunction
-def _remedy(sizes: list[dict[str, Any]], slot: int, total: float) -> str:
-    keys: Counter[str] = Counter()
-    for key_slot, key, nbytes in filter(None, (it["frequent"] for it in sizes)):
-        keys[key] += nbytes if key_slot == slot else 0
-    key, nbytes = max(keys.items(), key=lambda item: item[1], default=("", 0))
-    others = "fewer columns first, or raise the workers' `memory_limit`"
+def _remedy(sizes: list[SourceSizes], slot: int, total: float) -> str:
+    # Tells the user what to do about a slot of `total` bytes.
+    bytes_by_key: Counter[str] = Counter()
+    for source in sizes:
+        if source["frequent"]:
+            key_slot, key, nbytes = source["frequent"]
+            bytes_by_key[key] += nbytes if key_slot == slot else 0
+    key, nbytes = max(bytes_by_key.items(), key=lambda item: item[1], default=("", 0))
+    other_remedies = "fewer columns first, or raise the workers' `memory_limit`"
+    # All rows of a key stay in one partition. More partitions are advised only if no key has a third of the bytes.
     if 3 * nbytes < total:
-        return f"Give a larger `npartitions`, select {others}"
+        return f"Give a larger `npartitions`, select {other_remedies}"
     return (
         f"About {min(1, nbytes / total):.0%} of its rows have the key {key}, so more partitions would not help: filter "
         "out that key and process it separately, or follow a merge directly by a grouped aggregation or `to_parquet`, "
-        f"and call `compute`. You can also select {others}"
+        f"and call `compute`. You can also select {other_remedies}"
     )

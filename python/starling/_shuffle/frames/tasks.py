@@ -13,7 +13,7 @@ import math
 import operator
 from collections.abc import Callable, Mapping, Sequence
 from types import SimpleNamespace
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import dask.core
 import numpy as np
@@ -35,43 +35,68 @@ from starling._frames.expressions import Expr, is_expr, operation_of
 from starling._shuffle.frames import pieces
 from starling._shuffle.frames.summaries import plan_reads
 
+if TYPE_CHECKING:
+    from starling._graph.graph import Key
+
 logger: Final = logging.getLogger("starling.native")
 
 _DASK_MAX_BRANCH: Final = 32
+"""Dask's default for `max_branch`: the most partitions into which one stage of its shuffle splits a partition."""
+
+
+class _ExchangeTasks(NamedTuple):
+    tasks: dict[Key, Task]
+    part_keys: list[Key]
+    """The key of each bundle's pieces, and then that of the summaries."""
+
+
+class RangeReads(NamedTuple):
+    """The reads of one bundle, each for one range of sources."""
+
+    tasks: dict[Key, Task]
+    keys_by_target: dict[int, list[Key]]
+    """For each target of the bundle, the key of its rows from each range."""
 
 
 @dataclasses.dataclass(frozen=True, eq=False)
-class Shuffle:
+class FrameShuffle:
+    """Describes one shuffle of a data frame, and builds its tasks."""
+
     name: str
-    sources: Sequence[Any]
+    """The name of Dask's expression."""
+    sources: Sequence[Key]
     """The keys of the input partitions."""
     count: int
     """The number of targets, including those that are not needed."""
-    outputs: Mapping[Any, int]
+    outputs: Mapping[Key, int]
     """The target of each output key."""
     label_groups: Sequence[int] | None
-    """With `ignore_index`, a number for each source. Labels restart at 0 where it changes."""
+    """None if the rows keep their labels. Otherwise, as with `ignore_index`, the rows of a target are numbered. This
+    has a group for each source, and the numbers restart at 0 with each group, as they do in Dask's last stage."""
     unites_categories: bool
     """True if Dask would concatenate sources before their rows reach a target, so that all get the same categories."""
     known_categories: Mapping[str, pd.CategoricalDtype]
     """The categorical dtypes of `meta` by their tokens. Writes need not send these."""
     key_columns: Sequence[Any]
+    """The columns by which the rows are shuffled, as far as they are known. They serve only error messages."""
     width: int = 1
     """The number of targets in a bundle."""
 
     @functools.cached_property
     def targets(self) -> Sequence[int]:
-        """The target of each slot."""
+        """The targets that are needed, in ascending order. The position of a target in this list is its *slot*."""
         needed = set(self.outputs.values())
         return range(self.count) if len(needed) == self.count else sorted(needed)
 
     @functools.cached_property
     def bundles(self) -> list[Sequence[int]]:
+        """The targets of each bundle."""
         return [self.targets[slot : slot + self.width] for slot in range(0, len(self.targets), self.width)]
 
     @functools.cached_property
-    def write_keys(self) -> list[Any]:
-        return list(zip(itertools.repeat(f"write-{self.name}"), range(len(self.sources))))
+    def write_keys(self) -> list[Key]:
+        write_name = f"write-{self.name}"
+        return [(write_name, source) for source in range(len(self.sources))]
 
     @property
     def exchange_key(self) -> str:
@@ -82,36 +107,44 @@ class Shuffle:
         return f"plan-{self.name}"
 
     @functools.cached_property
-    def _exchange(self) -> tuple[dict[Any, Task], list[Any]]:
-        return exchange_tasks(self.exchange_key, self.write_keys, len(self.bundles) + 1)
+    def _exchange(self) -> _ExchangeTasks:
+        # Each write has one more part after its pieces: its summary.
+        return _ExchangeTasks(*exchange_tasks(self.exchange_key, self.write_keys, len(self.bundles) + 1))
 
-    def bundle(self, number: int) -> TaskRef:
-        """The pieces of a bundle. After the last come the summaries."""
-        return TaskRef(self._exchange[1][number])
+    def pieces_ref(self, bundle: int) -> TaskRef:
+        """Returns a reference to the list of a bundle's pieces."""
+        return TaskRef(self._exchange.part_keys[bundle])
 
-    def exchange_layer(self) -> dict[Any, Task]:
-        """All tasks before the reads."""
-        needed = None
+    def summaries_ref(self) -> TaskRef:
+        """Returns a reference to the list of all writes' summaries."""
+        return TaskRef(self._exchange.part_keys[-1])
+
+    def exchange_layer(self) -> dict[Key, Task]:
+        """Returns all tasks before the reads: the writes, the exchange and the plan."""
+        needed_bits = None
         if len(self.targets) < self.count:
-            needed = np.packbits(np.isin(np.arange(self.count), self.targets)).tobytes()
+            is_needed = np.isin(np.arange(self.count), self.targets)
+            needed_bits = np.packbits(is_needed).tobytes()
         settings = SimpleNamespace(
             count=self.count,
             # A bit for each target, or None if all are needed.
-            needed=needed,
+            needed=needed_bits,
             width=self.width,
             source_count=len(self.sources),
             drops_labels=self.label_groups is not None,
+            # Only the tokens.
             known_categories=list(self.known_categories),
             key_columns=self.key_columns,
         )
-        writes = {
-            key: unfused_task(key, pieces.shuffle_write, TaskRef(source), settings)
-            for key, source in zip(self.write_keys, self.sources, strict=True)
-        }
-        return {**writes, **self._exchange[0], self.plan_key: self.plan_task(None)}
+        tasks = {}
+        for key, source in zip(self.write_keys, self.sources, strict=True):
+            tasks[key] = unfused_task(key, pieces.shuffle_write, TaskRef(source), settings)
+        tasks |= self._exchange.tasks
+        tasks[self.plan_key] = self.plan_task(limit=None)
+        return tasks
 
     def plan_task(self, limit: SimpleNamespace | None) -> Task:
-        """For the limit, see `sizes.check_sizes`."""
+        """Returns the task that makes the plan. Given a `limit`, it also calls `sizes.check_sizes`."""
         settings = SimpleNamespace(
             limit=limit,
             targets=self.targets,
@@ -119,48 +152,57 @@ class Shuffle:
             unites_categories=self.unites_categories,
             known_categories=self.known_categories,
         )
-        return unfused_task(self.plan_key, PlanFunction(self), self.bundle(-1), settings)
+        return unfused_task(self.plan_key, PlanFunction(self), self.summaries_ref(), settings)
 
-    def range_tasks(self, bundle: int, boundaries: Sequence[int]) -> tuple[dict[Any, Task], dict[int, list[Any]]]:
-        """Reads a bundle separately for each range of sources. Returns the tasks, and each target's keys."""
-        tasks: dict[Any, Task] = {}
-        targets, plan = self.bundles[bundle], TaskRef(self.plan_key)
-        keys: dict[int, list[Any]] = {target: [] for target in targets}
+    def range_tasks(self, bundle: int, boundaries: Sequence[int]) -> RangeReads:
+        """Returns tasks that read a bundle separately for each range of sources between these boundaries."""
+        targets = self.bundles[bundle]
+        plan = TaskRef(self.plan_key)
+        tasks: dict[Key, Task] = {}
+        keys_by_target: dict[int, list[Key]] = {target: [] for target in targets}
         for begin, end in itertools.pairwise(boundaries):
-            name = f"{self.exchange_key}-{bundle}-{begin}"
-            exchange, (*_, selection) = exchange_tasks(name, self.write_keys[begin:end], bundle + 1)
-            tasks |= {name: exchange[name], selection: exchange[selection]}
-            read = (f"range-{self.name}", bundle, begin)
-            if len(targets) == 1:
-                tasks[read] = Task(read, pieces.shuffle_read, TaskRef(selection), plan, targets[0], begin)
-                keys[targets[0]].append(read)
-                continue
-            tasks[read] = Task(read, pieces.read_targets, TaskRef(selection), plan, targets, begin)
-            for position, target in enumerate(targets):
-                key = (*read, position)
-                tasks[key] = Task(key, operator.getitem, TaskRef(read), position)
-                keys[target].append(key)
-        return tasks, keys
+            # Each range is an exchange over some of the writes, of which only this one bundle is kept.
+            exchange_key = f"{self.exchange_key}-{bundle}-{begin}"
+            exchange, part_keys = exchange_tasks(exchange_key, self.write_keys[begin:end], bundle + 1)
+            pieces_key = part_keys[bundle]
+            tasks[exchange_key] = exchange[exchange_key]
+            tasks[pieces_key] = exchange[pieces_key]
 
-    def with_slices(self, source: Any, slices: Sequence[Any]) -> Shuffle:
-        """The same shuffle, with several partitions in place of one source."""
-        at, groups = self.sources.index(source), self.label_groups
-        return dataclasses.replace(
-            self,
-            sources=[*self.sources[:at], *slices, *self.sources[at + 1 :]],
-            label_groups=groups and [*groups[:at], *[groups[at]] * len(slices), *groups[at + 1 :]],
-        )
+            read_key = (f"range-{self.name}", bundle, begin)
+            if len(targets) == 1:
+                tasks[read_key] = Task(read_key, pieces.shuffle_read, TaskRef(pieces_key), plan, targets[0], begin)
+                keys_by_target[targets[0]].append(read_key)
+                continue
+            tasks[read_key] = Task(read_key, pieces.read_targets, TaskRef(pieces_key), plan, targets, begin)
+            for position, target in enumerate(targets):
+                key = (*read_key, position)
+                tasks[key] = Task(key, operator.getitem, TaskRef(read_key), position)
+                keys_by_target[target].append(key)
+        return RangeReads(tasks, keys_by_target)
+
+    def with_slices(self, source: Key, slices: Sequence[Key]) -> FrameShuffle:
+        """Returns the same shuffle, with several slices in place of one source."""
+        position = self.sources.index(source)
+        sources = [*self.sources[:position], *slices, *self.sources[position + 1 :]]
+        groups = self.label_groups
+        if groups:
+            slice_groups = [groups[position]] * len(slices)
+            groups = [*groups[:position], *slice_groups, *groups[position + 1 :]]
+        return dataclasses.replace(self, sources=sources, label_groups=groups)
 
 
 class PlanFunction:
-    """The function of a shuffle's plan task. In the client, it also leads from a graph back to the shuffle."""
+    """The function of a shuffle's plan task. It behaves and pickles as `plan_reads`.
+
+    In the client it also holds the shuffle, so that the planner can find the shuffles of a graph.
+    """
 
     __name__ = "plan_reads"
 
-    def __init__(self, shuffle: Shuffle) -> None:
+    def __init__(self, shuffle: FrameShuffle) -> None:
         self.shuffle = shuffle
 
-    def __call__(self, *args: Any) -> Any:
+    def __call__(self, *args: Any) -> SimpleNamespace:
         return plan_reads(*args)
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -170,60 +212,87 @@ class PlanFunction:
         return self.shuffle.plan_key
 
 
-def read_layer(shuffles: Sequence[Shuffle]) -> dict[Any, Task]:
-    """The tasks for the outputs of shuffles that have the same bundles. One task reads a bundle of them all."""
-    first = shuffles[0]
-    slots = {target: slot for slot, target in enumerate(first.targets)}
-    if first.width == 1:
-        return {
-            key: unfused_task(
-                key, pieces.shuffle_read, shuffle.bundle(slots[target]), TaskRef(shuffle.plan_key), target, 0
-            )
-            for shuffle in shuffles
-            for key, target in shuffle.outputs.items()
-        }
-    name, tasks = f"read-{first.name}", dict[Any, Task]()
-    for number, targets in enumerate(first.bundles):
-        inputs = (it for shuffle in shuffles for it in (shuffle.bundle(number), TaskRef(shuffle.plan_key)))
-        tasks[name, number] = Task((name, number), pieces.read_bundle, targets, *inputs)
-    for side, shuffle in enumerate(shuffles):
+def read_layer(shuffles: Sequence[FrameShuffle]) -> dict[Key, Task]:
+    """Returns the tasks for the outputs of shuffles that have the same bundles, such as the sides of a merge."""
+    slot_by_target = {target: slot for slot, target in enumerate(shuffles[0].targets)}
+    if shuffles[0].width > 1:
+        return _read_by_bundles(shuffles, slot_by_target)
+    tasks = {}
+    for shuffle in shuffles:
         for key, target in shuffle.outputs.items():
-            number, position = divmod(slots[target], first.width)
-            item = key if len(shuffles) == 1 else (name, number, position)
-            tasks[item] = Task(item, operator.getitem, TaskRef((name, number)), position)
-            if len(shuffles) > 1:
-                tasks[key] = Task(key, operator.itemgetter(side), TaskRef(item))
+            bundle = shuffle.pieces_ref(slot_by_target[target])
+            tasks[key] = unfused_task(key, pieces.shuffle_read, bundle, TaskRef(shuffle.plan_key), target, 0)
     return tasks
 
 
-def shuffle_layer(by_dask: Callable[..., Any], expr: Expr, *unknown: Any) -> Any:
-    """Wraps `TaskShuffle._layer`."""
-    is_replaced = not unknown and not self_checks.is_probing() and _agrees_with_dask()
-    return (is_replaced and _build_tasks(expr)) or by_dask(expr, *unknown)
+def _read_by_bundles(shuffles: Sequence[FrameShuffle], slot_by_target: Mapping[int, int]) -> dict[Key, Task]:
+    """Returns a task that reads a bundle of all the shuffles, for each bundle, and tasks that select the outputs."""
+    first = shuffles[0]
+    read_name = f"read-{first.name}"
+    tasks: dict[Key, Task] = {}
+    for bundle, targets in enumerate(first.bundles):
+        inputs = []
+        for shuffle in shuffles:
+            inputs += [shuffle.pieces_ref(bundle), TaskRef(shuffle.plan_key)]
+        read_key = (read_name, bundle)
+        tasks[read_key] = Task(read_key, pieces.read_bundle, targets, *inputs)
+
+    for side, shuffle in enumerate(shuffles):
+        for key, target in shuffle.outputs.items():
+            bundle, position = divmod(slot_by_target[target], first.width)
+            read = TaskRef((read_name, bundle))
+            if len(shuffles) == 1:
+                tasks[key] = Task(key, operator.getitem, read, position)
+                continue
+            # The tuple of all sides becomes one part of the read's output. A side is selected by an `itemgetter`, since
+            # a `getitem` would count as a part of that part. `inlining.py` fuses these tasks into their consumer.
+            sides_key = (read_name, bundle, position)
+            tasks[sides_key] = Task(sides_key, operator.getitem, read, position)
+            tasks[key] = Task(key, operator.itemgetter(side), TaskRef(sides_key))
+    return tasks
+
+
+def shuffle_layer(original: Callable[..., Any], expr: Expr, *unknown_args: Any) -> Any:
+    """Wraps `TaskShuffle._layer`. Dask's own tasks remain if that method has changed, or a self-check is running."""
+    if not unknown_args and not self_checks.is_probing() and _agrees_with_dask():
+        tasks = _build_tasks(expr)
+        if tasks:
+            return tasks
+    return original(expr, *unknown_args)
 
 
 @functools.cache
 def _agrees_with_dask() -> bool:
     """A self-check: shuffles a few rows with both implementations, and compares the results."""
     try:
-        if change := self_checks.find_signature_change("TaskShuffle"):
+        change = self_checks.find_signature_change("TaskShuffle")
+        if change:
             raise InternalsChanged(change)
         with self_checks.probing("TaskShuffle"):
-            expr = shuffle_example()
-            graph, keys = expr.__dask_graph__(), expr.__dask_keys__()
-            tasks = _build_tasks(expr)
-            if tasks is None or concat_partitions([pd.Series([1]), pd.Series([2])], True).tolist() != [1, 2]:
-                raise InternalsChanged("Dask lowers or concatenates a shuffle differently")
-            for actual, expected in zip(dask.core.get(graph | tasks, keys), dask.core.get(graph, keys), strict=True):
-                if not (actual.equals(expected) and actual.columns.identical(expected.columns)):
-                    raise InternalsChanged("Dask's shuffle gives other partitions")
+            _compare_example_shuffle()
     except Exception as error:
         logger.info("shuffles use Dask's own tasks: %s", error)
         return False
     return True
 
 
-def _build_tasks(expr: Expr) -> dict[Any, Task] | None:
+def _compare_example_shuffle() -> None:
+    """Raises `InternalsChanged` unless our tasks give the same partitions as Dask's."""
+    expr = shuffle_example()
+    graph = expr.__dask_graph__()
+    keys = expr.__dask_keys__()
+    tasks = _build_tasks(expr)
+    if tasks is None or concat_partitions([pd.Series([1]), pd.Series([2])], True).tolist() != [1, 2]:
+        raise InternalsChanged("Dask lowers or concatenates a shuffle differently")
+    our_partitions = dask.core.get(graph | tasks, keys)
+    dask_partitions = dask.core.get(graph, keys)
+    for actual, expected in zip(our_partitions, dask_partitions, strict=True):
+        if not (actual.equals(expected) and actual.columns.identical(expected.columns)):
+            raise InternalsChanged("Dask's shuffle gives other partitions")
+
+
+def _build_tasks(expr: Expr) -> dict[Key, Task] | None:
+    """Returns the tasks for a `TaskShuffle`, or None unless it shuffles a data frame by the usual column of targets."""
     if expr.partitioning_index not in (TARGETS, [TARGETS]):
         return None
     if not isinstance(expr.frame._meta, pd.DataFrame) or not selected_partitions(expr):
@@ -232,46 +301,67 @@ def _build_tasks(expr: Expr) -> dict[Any, Task] | None:
     return shuffle.exchange_layer() | read_layer([shuffle])
 
 
-def describe_shuffle(expr: Expr) -> Shuffle:
-    frame, count = expr.frame, expr.npartitions_out
-    group_size = _sources_per_shard(expr)
-    groups = [source // group_size for source in range(frame.npartitions)]
-    is_regrouped = operation_of(frame) == "RepartitionToFewer" and hasattr(frame, "_partitions_boundaries")
-    if is_regrouped:
-        # Concatenating neighbors first would move their rows twice.
-        groups = np.repeat(groups, np.diff(repartition_boundaries(frame))).tolist()
+def describe_shuffle(expr: Expr) -> FrameShuffle:
+    """Returns the shuffle that gives the same partitions as a `TaskShuffle`."""
+    frame = expr.frame
+    target_count = expr.npartitions_out
+    group_size = _count_sources_per_group(expr)
+    label_groups = [source // group_size for source in range(frame.npartitions)]
+    skips_repartition = operation_of(frame) == "RepartitionToFewer" and hasattr(frame, "_partitions_boundaries")
+    if skips_repartition:
+        # Dask first concatenates neighboring partitions, which would move their rows twice. Here they are the sources.
+        sources_per_partition = np.diff(repartition_boundaries(frame))
+        label_groups = np.repeat(label_groups, sources_per_partition).tolist()
         frame = frame.frame
-    meta = frame._meta
-    dtypes = (*meta.dtypes, *(meta.index.dtypes if meta.index.nlevels > 1 else [meta.index.dtype]))
-    return Shuffle(
+    outputs = {}
+    for position, target in enumerate(selected_partitions(expr)):
+        outputs[expr._name, position] = int(target) % target_count
+    return FrameShuffle(
         name=expr._name,
         sources=[(frame._name, source) for source in range(frame.npartitions)],
-        count=count,
-        outputs={
-            (expr._name, position): int(target) % count for position, target in enumerate(selected_partitions(expr))
-        },
-        label_groups=groups if expr.ignore_index else None,
-        unites_categories=is_regrouped or group_size > 1,
-        known_categories={pieces.categories_token(it): it for it in dtypes if isinstance(it, pd.CategoricalDtype)},
-        key_columns=_key_columns(expr, frame),
+        count=target_count,
+        outputs=outputs,
+        label_groups=label_groups if expr.ignore_index else None,
+        unites_categories=skips_repartition or group_size > 1,
+        known_categories=_find_known_categories(frame._meta),
+        key_columns=_find_key_columns(expr, frame),
     )
 
 
-def _sources_per_shard(expr: Expr) -> int:
-    """The number of consecutive sources whose rows reach a target together in the last stage of Dask's shuffle."""
-    branches, sources = (expr.options or {}).get("max_branch") or _DASK_MAX_BRANCH, int(expr.frame.npartitions)
-    if min(len(selected_partitions(expr)), sources) <= branches:
+def _count_sources_per_group(expr: Expr) -> int:
+    """Returns how many consecutive sources have their rows concatenated before the last stage of Dask's shuffle.
+
+    This repeats the choice of stages in `TaskShuffle._layer`.
+    """
+    options = expr.options or {}
+    max_branch = options.get("max_branch") or _DASK_MAX_BRANCH
+    source_count = int(expr.frame.npartitions)
+    if min(len(selected_partitions(expr)), source_count) <= max_branch:
+        # There is only one stage.
         return 1
-    if sources != expr.npartitions_out:
-        return sources
-    stages = math.ceil(math.log(sources) / math.log(branches))
-    return int(math.ceil(sources ** (1 / stages)) ** (stages - 1))
+    if source_count != expr.npartitions_out:
+        # A final step changes the number of partitions, when the rows of all sources are together already.
+        return source_count
+    stage_count = math.ceil(math.log(source_count) / math.log(max_branch))
+    branch_count = math.ceil(source_count ** (1 / stage_count))
+    return int(branch_count ** (stage_count - 1))
 
 
-def _key_columns(expr: Expr, frame: Expr) -> list[Any]:
-    """The names for an error message."""
-    if isinstance(names := expr.original_partitioning_index, list):
-        return [name for name in names if not is_expr(name)]
+def _find_known_categories(meta: pd.DataFrame) -> dict[str, pd.CategoricalDtype]:
+    """Returns the categorical dtypes of the columns and of the index levels, by their tokens."""
+    index_dtypes = meta.index.dtypes if meta.index.nlevels > 1 else [meta.index.dtype]
+    dtypes = [*meta.dtypes, *index_dtypes]
+    return {pieces.categories_token(dtype): dtype for dtype in dtypes if isinstance(dtype, pd.CategoricalDtype)}
+
+
+def _find_key_columns(expr: Expr, frame: Expr) -> list[Any]:
+    """Returns the names of the columns by which the shuffle's input `frame` is hashed or sorted."""
+    hashed_keys = expr.original_partitioning_index
+    if isinstance(hashed_keys, list):
+        return [key for key in hashed_keys if not is_expr(key)]
+    # In a sort, an earlier step looks up the target of each row, and its input is the key.
     steps = [*fused_members(frame), *frame.dependencies()]
-    names = [step.frame._meta.name for step in steps if isinstance(step, SetPartitionsPreSetIndex)]
-    return [name for name in names[:1] if name in list(frame.columns)]
+    sort_keys = [step.frame._meta.name for step in steps if isinstance(step, SetPartitionsPreSetIndex)]
+    if sort_keys and sort_keys[0] in list(frame.columns):
+        return [sort_keys[0]]
+    return []
