@@ -1,4 +1,8 @@
-"""The patches through which data frames, arrays and bags use exchanges while a client is open."""
+"""The patches through which data frames, arrays and bags use exchanges while a client is open.
+
+Each wrapper gets the function that it replaces as its first argument, `original`. `_dask_compat/patches/` says which
+function of Dask or xarray belongs to the name of a patch.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +11,7 @@ import contextvars
 import functools
 import inspect
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from starling._core import open_clients
@@ -16,6 +20,10 @@ from starling._dask_compat import dask_array, import_hooks, patching, releases
 from starling._shuffle import p2p
 
 if TYPE_CHECKING:
+    from dask.array import Array
+    from dask.bag import Bag
+
+    from starling._shuffle.arrays.grid import Chunks
     from starling._shuffle.arrays.groups import GroupSelector
 
 _FRAME_PATCHES: Final = {
@@ -25,94 +33,114 @@ _FRAME_PATCHES: Final = {
     "parquet_task": "stale_files.write_task",
     "parquet_barrier": "stale_files.barrier_layer",
 }
-"""The wrapper of each patch of dask.dataframe."""
+"""The wrapper of each patch of dask.dataframe, as `module.function` in `frames/`. It is imported at its first call."""
 
-_indexed: Final[contextvars.ContextVar[Any]] = contextvars.ContextVar("indexed_array", default=None)
-"""The array that is being indexed or shuffled. Dask's function for the tasks gets only its name and chunks."""
-_selector: Final[contextvars.ContextVar[GroupSelector | None]] = contextvars.ContextVar("selector", default=None)
+_indexed_array: Final[contextvars.ContextVar[Array | None]] = contextvars.ContextVar("indexed_array", default=None)
+"""The array that is being indexed or shuffled. Dask's function that builds the tasks gets only its name and chunks."""
+_group_selector: Final[contextvars.ContextVar[GroupSelector | None]] = contextvars.ContextVar("selector", default=None)
 """Set while xarray selects the next group of a `groupby`."""
-_has_one_stage: Final = contextvars.ContextVar("has_one_stage", default=False)
-"""True while Dask rechunks without its threshold."""
+_is_single_stage: Final = contextvars.ContextVar("has_one_stage", default=False)
+"""True while `_rechunk_in_one_stage` keeps Dask from dividing a rechunk into stages."""
 
 
 @functools.cache
 def install() -> None:
-    """Wraps the functions, now or when their packages are imported."""
+    """Attaches the patches, now or when their packages are imported."""
     patching.attach_all(p2p.WRAPPERS | _WRAPPERS, lambda: open_clients.are_open)
     import_hooks.after_import("dask.dataframe", _attach_to_frames)
     dask_array.replace_p2p_while(lambda: open_clients.are_open)
 
 
 @functools.cache
-def _attach_to_frames(_: object) -> None:
+def _attach_to_frames(_module: object) -> None:
     if releases.why_unsupported():
         return
-    for key, wrapper in _FRAME_PATCHES.items():
-        patching.attach_while(lambda: open_clients.are_open, key, f"_shuffle.frames.{wrapper}")
+    for patch, wrapper in _FRAME_PATCHES.items():
+        patching.attach_while(lambda: open_clients.are_open, patch, f"_shuffle.frames.{wrapper}")
 
 
-def _rechunk_in_one_stage(rechunk: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+def _rechunk_in_one_stage(original: Callable[..., Array], /, *args: Any, **kwargs: Any) -> Array:
+    """Wraps Dask's `rechunk`, which plans the stages and calls `_rechunk_stage` for each."""
     from starling._shuffle.arrays.rechunk import UnevenChunksError
 
-    call = inspect.signature(rechunk).bind(*args, **kwargs)
+    call = inspect.signature(original).bind(*args, **kwargs)
     if p2p.is_chosen("p2p", call.arguments.get("method"), p2p.RECHUNK_METHOD):
         call.arguments["method"] = "tasks"
     if not patching.find_problem("rechunk_stage"):
-        # Dask adds stages to limit the number of tasks for pieces. An exchange has no such tasks.
-        unlimited = call.arguments | {"threshold": math.inf}
-        with setting(_has_one_stage, True), contextlib.suppress(UnevenChunksError):
-            return rechunk(**unlimited)
-    return rechunk(*call.args, **call.kwargs)
+        # Dask adds stages to keep the number of its tasks for pieces below a threshold. An exchange has no such tasks.
+        without_threshold = call.arguments | {"threshold": math.inf}
+        with setting(_is_single_stage, True), contextlib.suppress(UnevenChunksError):
+            return original(**without_threshold)
+    return original(*call.args, **call.kwargs)
 
 
-def _rechunk_stage(by_dask: Callable[..., Any], array: Any, chunks: Any) -> Any:
+def _rechunk_stage(original: Callable[..., Array], array: Array, chunks: Chunks) -> Array:
     from starling._shuffle.arrays.rechunk import UnevenChunksError, rechunk
 
     try:
-        if (result := rechunk(array, chunks)) is not None:
-            return result
+        rechunked = rechunk(array, chunks)
+        if rechunked is not None:
+            return rechunked
     except UnevenChunksError:
         # One stage of Dask's own tasks may have too many pieces, so `_rechunk_in_one_stage` tries again with stages.
-        if _has_one_stage.get():
+        if _is_single_stage.get():
             raise
-    return by_dask(array, chunks)
+    return original(array, chunks)
 
 
-def _index_array(getitem: Callable[..., Any], array: Any, index: Any) -> Any:
-    if (selector := _selector.get()) is not None:
-        with setting(_selector, None):
-            if (group := selector.select(array, index)) is not None:
+def _index_array(original: Callable[..., Array], array: Array, index: Any) -> Array:
+    """Wraps `Array.__getitem__`, which calls `_shuffle_tasks` if the index has a list."""
+    selector = _group_selector.get()
+    if selector is not None:
+        with setting(_group_selector, None):
+            group = selector.select(array, index)
+            if group is not None:
                 return group
-    # To add an axis, Dask rewrites the tasks, which must then be its own.
+    # To add an axis, Dask rewrites the tasks afterwards, which works only for its own.
     adds_axis = isinstance(index, tuple) and any(item is None for item in index)
-    with setting(_indexed, None if adds_axis else array):
-        return getitem(array, index)
+    with setting(_indexed_array, None if adds_axis else array):
+        return original(array, index)
 
 
-def _shuffle_array(shuffle: Callable[..., Any], /, x: Any, *args: Any, **kwargs: Any) -> Any:
-    with setting(_indexed, x):
-        return shuffle(x, *args, **kwargs)
+def _shuffle_array(original: Callable[..., Array], /, x: Array, *args: Any, **kwargs: Any) -> Array:
+    """Wraps `dask.array.shuffle`, which calls `_shuffle_tasks`. A caller may pass the array by Dask's keyword `x`."""
+    with setting(_indexed_array, x):
+        return original(x, *args, **kwargs)
 
 
 def _shuffle_tasks(
-    by_dask: Callable[..., Any], chunks: Any, indexer: Any, axis: int, in_name: str, out_name: str, token: str
+    original: Callable[..., Any],
+    chunks: Chunks,
+    indexer: Sequence[Sequence[int]],
+    axis: int,
+    in_name: str,
+    out_name: str,
+    token: str,
 ) -> Any:
-    if (array := _indexed.get()) is not None and 0 <= axis < len(chunks) and len(chunks[axis]) > 1:
+    """Returns the chunks and the tasks of an array that has the positions in `indexer` along one axis."""
+    array = _indexed_array.get()
+    if array is not None and 0 <= axis < len(chunks) and len(chunks[axis]) > 1:
         from starling._shuffle.arrays import shuffle
 
-        # Dask validates the indexer and chooses the chunks. With an axis that has no blocks, it creates no tasks.
-        (sizes, _), _ = by_dask((chunks[axis], ()), indexer, 0, in_name, out_name, token)
-        if tasks := shuffle.shuffle_tasks(array, in_name, chunks, axis, indexer, sizes, out_name):
-            return (*chunks[:axis], sizes, *chunks[axis + 1 :]), tasks
-    return by_dask(chunks, indexer, axis, in_name, out_name, token)
+        # Dask validates the indexer and chooses the chunks. Given a second axis without blocks, it creates no tasks.
+        chosen_chunks, _ = original((chunks[axis], ()), indexer, 0, in_name, out_name, token)
+        target_sizes, _ = chosen_chunks
+        tasks = shuffle.shuffle_tasks(array, in_name, chunks, axis, indexer, target_sizes, out_name)
+        if tasks:
+            out_chunks = (*chunks[:axis], target_sizes, *chunks[axis + 1 :])
+            return out_chunks, tasks
+    return original(chunks, indexer, axis, in_name, out_name, token)
 
 
-def _iterate_groups(iterate: Callable[..., Iterator[Any]], groupby: Any) -> Iterator[Any]:
+def _iterate_groups(original: Callable[..., Iterator[Any]], groupby: Any) -> Iterator[Any]:
+    """Wraps xarray's iteration over the groups of a `GroupBy`, so that `_index_array` knows all of them."""
     from starling._shuffle.arrays.groups import GroupSelector
 
-    groups, selector = iterate(groupby), GroupSelector(groupby)
+    groups = original(groupby)
+    selector = GroupSelector(groupby)
     while True:
-        with setting(_selector, selector):
+        # The selector must not be set during the `yield`, when the caller's own code runs.
+        with setting(_group_selector, selector):
             group = next(groups, None)
         if group is None:
             return
@@ -120,24 +148,26 @@ def _iterate_groups(iterate: Callable[..., Iterator[Any]], groupby: Any) -> Iter
 
 
 def _group_bag_without_disk(
-    by_disk: Callable[..., Any], bag: Any, grouper: Any, npartitions: int | None = None, *args: Any, **kwargs: Any
-) -> Any:
+    original: Callable[..., Bag], bag: Bag, grouper: Any, npartitions: int | None = None, *args: Any, **kwargs: Any
+) -> Bag:
     from starling._shuffle import bags
 
     return bags.group_like_disk(bag, grouper, npartitions)
 
 
-def _group_bag_in_one_stage(by_dask: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+def _group_bag_in_one_stage(original: Callable[..., Bag], /, *args: Any, **kwargs: Any) -> Bag:
     from starling._shuffle import bags
 
-    return bags.group_like_tasks(*patching.bind_call(by_dask, args, kwargs).args[:4])
+    bag, grouper, hash_key, max_branch = patching.bind_call(original, args, kwargs).args[:4]
+    return bags.group_like_tasks(bag, grouper, hash_key, max_branch)
 
 
-def _keep_exchanges(optimize: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    """Dask rebuilds each task as an ordinary one, which a second optimization would fuse."""
+def _keep_exchanges(original: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    """Wraps the optimizer of bags. It rebuilds each task as an ordinary one, which a second optimization would fuse."""
     from starling._dask_compat.exchange import restore_exchanges
 
-    return restore_exchanges(graph) if type(graph := optimize(*args, **kwargs)) is dict else graph
+    graph = original(*args, **kwargs)
+    return restore_exchanges(graph) if type(graph) is dict else graph
 
 
 _WRAPPERS: Final[dict[str, patching.Wrapper]] = {

@@ -1,4 +1,4 @@
-"""A rechunk on one machine, whose reads take their sources whole and cut their own pieces.
+"""Removes the writes of a rechunk on a local cluster. Each read takes its sources whole, and cuts its own pieces.
 
 A process maps a whole block without a copy, whereas a piece of an exchange is copied up to three times on its way. But
 all sources of a read must be in memory at once, so a rechunk that may need the disk stays an exchange.
@@ -13,7 +13,7 @@ import dataclasses
 import math
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from dask.array.chunk import getitem
 
@@ -28,38 +28,44 @@ from starling._graph.fusion import fusible_keys
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.target import Target
 from starling._protocol import wire
-from starling._shuffle.arrays.rechunk import Box, DenseRechunk, boxes_of, cut_pieces, dense_rechunk_of, write_block
+from starling._shuffle.arrays.rechunk import Box, DenseRechunk, cut_pieces, find_boxes, find_dense_rechunk, write_block
+
+_Boxes: TypeAlias = Mapping[int, Box]
+"""The pieces that a write cuts from its source, by their part numbers."""
 
 _MEMORY_DIVISOR: Final = 8
-"""The sources of a read take at most the memory of a worker divided by this."""
+"""The sources of a read may take a worker's memory divided by this. They cannot be spilled while the read runs."""
 _SOURCE_BYTES_MIN: Final = wire.SHARED_MIN
-"""A smaller block would be copied for each read."""
+"""A smaller block is not in shared memory, and would be copied for each read."""
 _SOURCES_MAX: Final = 512
-"""A read needs a mapping for each."""
+"""The most sources of one read, which needs a memory mapping for each."""
 _PIECES_MAX: Final = 16 * 1024
+"""The most pieces of a rechunk. Each becomes an edge of the graph, which an exchange avoids."""
 _PIECE_BYTES_MIN: Final = 32 * 1024
-"""Each piece is an edge of the graph, which an exchange avoids, and costs a mapping."""
-_READS_PER_PAGE_MAX: Final = 16
+"""The smallest mean size of a piece that is worth an edge and a memory mapping."""
 _RUN_BYTES_MIN: Final = 16 * 1024
-"""If the contiguous runs of the pieces are shorter, each read maps nearly all pages of a source."""
+"""If the contiguous runs of bytes in a piece are shorter, each read maps nearly all pages of the source."""
+_READS_PER_PAGE_MAX: Final = 16
+"""Such short runs are accepted if the source has at most this many pieces."""
 
 
-class _View(NamedTuple):
-    """A block as the result of a task, and the basic indexes that are applied to it in turn."""
+class _BlockView(NamedTuple):
+    """A block that can be obtained from the result of another task by basic indexing."""
 
     base: Key
     indexes: tuple[Any, ...]
+    """The indexes that are applied to the base in turn. Without any, the block is the base itself."""
 
 
 @dataclasses.dataclass
-class _Exchange:
+class _RechunkExchange:
     writes: list[Key]
     bundles: dict[Key, int] = dataclasses.field(default_factory=dict)
     """The part number of each bundle that is needed."""
 
 
 def read_sources_whole(graph: TaskGraph, target: Target) -> None:
-    """Replaces the exchanges of the rechunks that gain by it."""
+    """Replaces the exchanges of those rechunks that are faster with whole sources."""
     rechunks = _find_rechunks(graph)
     if not rechunks:
         return
@@ -68,31 +74,42 @@ def read_sources_whole(graph: TaskGraph, target: Target) -> None:
         note_decline("the cluster may have workers in other processes")
         return
     fusible = fusible_keys(graph, target)
-    rewriter = _Rewriter(graph, fusible, memory_bytes // _MEMORY_DIVISOR)
+    rewriter = _RechunkRewriter(graph, fusible, read_bytes_max=memory_bytes // _MEMORY_DIVISOR)
     for rechunk, exchanges in rechunks.items():
         rewriter.rewrite(rechunk, exchanges)
     if graph.whole_outputs:
         graph.nodes = rewriter.nodes
+        # This culls the tasks of the replaced exchanges.
         graph.nodes = needed_nodes(graph)
 
 
-def _find_rechunks(graph: TaskGraph) -> dict[DenseRechunk, list[_Exchange]]:
+def _find_rechunks(graph: TaskGraph) -> dict[DenseRechunk, list[_RechunkExchange]]:
+    """Returns the exchanges of each dense rechunk whose pieces are large enough."""
     rechunks = defaultdict(list)
     exchanges = {}
     for key, node in graph.nodes.items():
-        rechunk = dense_rechunk_of(key) if type(key) is str else None
-        if rechunk is not None and rechunk.piece_bytes >= _PIECE_BYTES_MIN and (writes := writes_of(node)):
-            exchanges[key] = _Exchange(list(map(graph.resolve, writes)))
+        # The task that collects the writes of an exchange has a string as its key.
+        rechunk = find_dense_rechunk(key) if type(key) is str else None
+        if rechunk is None or rechunk.piece_bytes < _PIECE_BYTES_MIN:
+            continue
+        writes = writes_of(node)
+        if writes:
+            exchanges[key] = _RechunkExchange(writes=list(map(graph.resolve, writes)))
             rechunks[rechunk].append(exchanges[key])
-    if exchanges:
-        for key, node in graph.nodes.items():
-            bundle = bundle_of(node)
-            if bundle is not None and bundle[0] in exchanges:
-                exchanges[bundle[0]].bundles[key] = bundle[1]
+    if not exchanges:
+        return rechunks
+    for key, node in graph.nodes.items():
+        bundle = bundle_of(node)
+        if bundle is not None:
+            exchange_key, part = bundle
+            if exchange_key in exchanges:
+                exchanges[exchange_key].bundles[key] = part
     return rechunks
 
 
-class _Rewriter:
+class _RechunkRewriter:
+    """Rewrites rechunks one by one, in a copy of the graph's nodes."""
+
     def __init__(self, graph: TaskGraph, fusible: Collection[Key], read_bytes_max: int) -> None:
         self.nodes = dict(graph.nodes)
         self._graph = graph
@@ -100,38 +117,51 @@ class _Rewriter:
         self._read_bytes_max = read_bytes_max
         self._dependents = dependents_of(graph.nodes)
 
-    def rewrite(self, rechunk: DenseRechunk, exchanges: Sequence[_Exchange]) -> None:
-        if sum(len(exchange.writes) * len(exchange.bundles) for exchange in exchanges) > _PIECES_MAX:
+    def rewrite(self, rechunk: DenseRechunk, exchanges: Sequence[_RechunkExchange]) -> None:
+        """Makes the reads of all these exchanges take whole sources, or else changes nothing and notes the reason."""
+        piece_count = sum(len(exchange.writes) * len(exchange.bundles) for exchange in exchanges)
+        if piece_count > _PIECES_MAX:
             note_decline("a rechunk has too many pieces")
             return
-        boxes = self._find_boxes(exchanges)
-        if boxes is None:
+        boxes_by_write = self._find_boxes_by_write(exchanges)
+        if boxes_by_write is None:
             note_decline("the writes of a rechunk must stay separate tasks, or have unneeded pieces")
             return
-        if not all(_is_cheap_to_map(own, rechunk.item_bytes) for own in boxes.values()):
+        if not all(_is_cheap_to_map(boxes, rechunk.item_bytes) for boxes in boxes_by_write.values()):
             note_decline("each read of a rechunk would map nearly all pages of a source")
             return
-        nbytes = {write: rechunk.item_bytes * math.prod(_shape_of(own)) for write, own in boxes.items()}
-        sources = {write: without_last_step(self.nodes[write]) for write in boxes}
-        views = self._choose_views(sources, sum(nbytes.values()))
-        if sum(nbytes.values()) < _SOURCE_BYTES_MIN * len({view.base for view in views.values()}):
+
+        # A write keeps its key. Without its last step, which cuts the pieces, it gives the whole source.
+        sources = {}
+        source_bytes = {}
+        for write, boxes in boxes_by_write.items():
+            sources[write] = without_last_step(self.nodes[write])
+            source_bytes[write] = rechunk.item_bytes * math.prod(_source_shape(boxes))
+        total_bytes = sum(source_bytes.values())
+        views = self._choose_views(sources, total_bytes)
+        bases = {view.base for view in views.values()}
+        if total_bytes < _SOURCE_BYTES_MIN * len(bases):
             note_decline("the sources of a rechunk are too small to be mapped")
             return
         reads = self._find_reads(exchanges)
-        if not all(self._can_read_whole(read, bundles.values(), views, nbytes) for read, bundles in reads.items()):
-            note_decline("a read of a rechunk has too many sources for its worker, or must stay as it is")
-            return
-        self.nodes.update(sources)
-        self._graph.whole_outputs.update(view.base for view in views.values())
-        for read, bundles in reads.items():
-            cuts = [_cut_task(bundle, exchange, views, boxes) for bundle, exchange in bundles.items()]
-            node = self.nodes[read]
-            self.nodes[read] = Task.fuse(*cuts, expand_node(node), key=read)
+        for read, exchange_by_bundle in reads.items():
+            if not self._can_read_whole(read, exchange_by_bundle.values(), views, source_bytes):
+                note_decline("a read of a rechunk has too many sources for its worker, or must stay as it is")
+                return
 
-    def _find_boxes(self, exchanges: Sequence[_Exchange]) -> dict[Key, Mapping[int, Box]] | None:
-        """The pieces of each write, by their parts. `None` if some are not needed, which an exchange would drop."""
-        boxes = {}
+        self.nodes.update(sources)
+        self._graph.whole_outputs.update(bases)
+        for read, exchange_by_bundle in reads.items():
+            cut_tasks = []
+            for bundle, exchange in exchange_by_bundle.items():
+                cut_tasks.append(_build_cut_task(bundle, exchange, views, boxes_by_write))
+            self.nodes[read] = Task.fuse(*cut_tasks, expand_node(self.nodes[read]), key=read)
+
+    def _find_boxes_by_write(self, exchanges: Sequence[_RechunkExchange]) -> dict[Key, _Boxes] | None:
+        """Returns None if a write cannot be replaced, or has pieces that are not needed, which an exchange drops."""
+        boxes_by_write = {}
         for exchange in exchanges:
+            needed_parts = set(exchange.bundles.values())
             for write in exchange.writes:
                 if write not in self._fusible or write in self._graph.outputs:
                     return None
@@ -141,58 +171,75 @@ class _Rewriter:
                 axes, block = step.args
                 if type(axes) is not tuple or type(block) not in (TaskRef, Alias):
                     return None
-                boxes[write] = boxes_of(axes)
-                if boxes[write].keys() != set(exchange.bundles.values()):
+                boxes = find_boxes(axes)
+                if boxes.keys() != needed_parts:
                     return None
-        return boxes
+                boxes_by_write[write] = boxes
+        return boxes_by_write
 
-    def _find_reads(self, exchanges: Sequence[_Exchange]) -> dict[Key, dict[Key, _Exchange]]:
-        """For each task that takes bundles, the exchange of each."""
-        reads: dict[Key, dict[Key, _Exchange]] = defaultdict(dict)
+    def _find_reads(self, exchanges: Sequence[_RechunkExchange]) -> dict[Key, dict[Key, _RechunkExchange]]:
+        """Returns the tasks that take bundles. For each, it has those bundles with their exchanges."""
+        reads: dict[Key, dict[Key, _RechunkExchange]] = defaultdict(dict)
         for exchange in exchanges:
             for bundle in exchange.bundles:
                 for read in self._dependents.get(bundle, ()):
                     reads[read][bundle] = exchange
         return reads
 
-    def _choose_views(self, sources: Mapping[Key, GraphNode], nbytes: int) -> dict[Key, _View]:
-        """Sources that are slices of other blocks need no tasks, unless those blocks may take more memory."""
-        views = {write: self._trace(write, source) for write, source in sources.items()}
+    def _choose_views(self, sources: Mapping[Key, GraphNode], total_bytes: int) -> dict[Key, _BlockView]:
+        """Decides from which task's result the reads take each source.
+
+        A source that is a slice of another block needs no task, since a read can slice that block itself. But a read
+        then holds the whole block, so this is done only if such blocks take no more memory than the sources.
+        """
+        views = {write: self._trace_to_base(write, source) for write, source in sources.items()}
         sliced_bases = {view.base for view in views.values() if view.indexes}
-        if 0 < len(sliced_bases) * self._graph.block_bytes <= min(nbytes, self._read_bytes_max):
+        # The size of a base is not known, so each counts as the graph's largest block.
+        sliced_bytes = len(sliced_bases) * self._graph.block_bytes
+        if 0 < sliced_bytes <= min(total_bytes, self._read_bytes_max):
             return views
+        # Otherwise only those sources are skipped that pass their input on unchanged.
         for write, source in sources.items():
-            own = _as_view(source)
-            views[write] = _View(write if own is None or own.indexes else self._graph.resolve(own.base), ())
+            view = _as_view(source)
+            base = write
+            if view is not None and not view.indexes:
+                base = self._graph.resolve(view.base)
+            views[write] = _BlockView(base, indexes=())
         return views
 
-    def _trace(self, key: Key, node: GraphNode) -> _View:
-        view = _View(key, ())
+    def _trace_to_base(self, key: Key, node: GraphNode) -> _BlockView:
+        """Follows the tasks that only slice their input, back to the first task that does more or has to stay."""
+        view = _BlockView(key, indexes=())
         while (earlier := _as_view(node)) is not None:
-            view = _View(self._graph.resolve(earlier.base), earlier.indexes + view.indexes)
+            view = _BlockView(self._graph.resolve(earlier.base), earlier.indexes + view.indexes)
             if view.base not in self._fusible:
                 break
             node = self.nodes[view.base]
         return view
 
     def _can_read_whole(
-        self, read: Key, exchanges: Collection[_Exchange], views: Mapping[Key, _View], nbytes: Mapping[Key, int]
+        self,
+        read: Key,
+        exchanges: Collection[_RechunkExchange],
+        views: Mapping[Key, _BlockView],
+        source_bytes: Mapping[Key, int],
     ) -> bool:
-        node = self.nodes[read]
-        if not isinstance(node, TASK_CLASSES) or read not in self._fusible:
+        """True if the read can be fused with the tasks that cut its pieces, and can hold all its sources at once."""
+        if not isinstance(self.nodes[read], TASK_CLASSES) or read not in self._fusible:
             return False
         writes = []
         for exchange in exchanges:
             writes += exchange.writes
         bases = {views[write].base for write in writes}
-        # A function of the user that takes a source too might change it before its piece is copied.
-        if not bases.isdisjoint(map(self._graph.resolve, self._graph.nodes[read].dependencies)):
+        # A user's function that also takes one of the sources might change it before its piece is copied.
+        other_inputs = map(self._graph.resolve, self._graph.nodes[read].dependencies)
+        if not bases.isdisjoint(other_inputs):
             return False
-        return len(bases) <= _SOURCES_MAX and sum(nbytes[write] for write in writes) <= self._read_bytes_max
+        return len(bases) <= _SOURCES_MAX and sum(source_bytes[write] for write in writes) <= self._read_bytes_max
 
 
-def _as_view(node: GraphNode) -> _View | None:
-    """If the task only slices its input, or passes it on."""
+def _as_view(node: GraphNode) -> _BlockView | None:
+    """Describes a task that only applies basic indexes to its input, or passes it on. Returns None for any other."""
     if len(node.dependencies) != 1:
         return None
     if type(node) is ChainTask:
@@ -200,6 +247,7 @@ def _as_view(node: GraphNode) -> _View | None:
     task = flatten_node(node)
     if task is None:
         return None
+    # This walks from the result back to the input, through calls of the form `getitem(block, literal)`.
     indexes: list[Any] = []
     kind, number = task.structure.resolve(task.structure.result)
     while kind == Kind.CALL:
@@ -207,14 +255,18 @@ def _as_view(node: GraphNode) -> _View | None:
         if keywords or len(operands) != 3:
             return None
         function, block, index = map(task.structure.resolve, operands)
-        if task.literals[function[1]] is not getitem or index[0] != Kind.LITERAL:
+        _, function_number = function
+        index_kind, index_number = index
+        if task.literals[function_number] is not getitem or index_kind != Kind.LITERAL:
             return None
-        indexes.insert(0, task.literals[index[1]])
+        indexes.insert(0, task.literals[index_number])
         kind, number = block
-    return _View(task.inputs[0], tuple(indexes)) if kind == Kind.INPUT and all(map(_is_basic, indexes)) else None
+    if kind != Kind.INPUT or not all(map(_is_basic_index, indexes)):
+        return None
+    return _BlockView(task.inputs[0], tuple(indexes))
 
 
-def _chain_as_view(chain: ChainTask) -> _View | None:
+def _chain_as_view(chain: ChainTask) -> _BlockView | None:
     indexes: tuple[Any, ...] = ()
     for task in chain.tasks:
         view = _as_view(task)
@@ -222,35 +274,43 @@ def _chain_as_view(chain: ChainTask) -> _View | None:
             return None
         indexes += view.indexes
     (base,) = chain.dependencies
-    return _View(base, indexes)
+    return _BlockView(base, indexes)
 
 
-def _is_basic(index: object) -> bool:
+def _is_basic_index(index: object) -> bool:
+    """True if NumPy returns a view for this index, and not a copy."""
     return type(index) is tuple and all(item is None or type(item) in (int, slice) for item in index)
 
 
-def _shape_of(boxes: Mapping[int, Box]) -> list[int]:
-    """That of the source. Its last piece is in the far corner."""
-    return [axis.stop for axis in list(boxes.values())[-1]]
+def _source_shape(boxes: _Boxes) -> list[int]:
+    """Returns the shape of a write's source, which ends where its last piece ends."""
+    last_box = list(boxes.values())[-1]
+    return [axis_slice.stop for axis_slice in last_box]
 
 
-def _is_cheap_to_map(boxes: Mapping[int, Box], item_bytes: int) -> bool:
+def _is_cheap_to_map(boxes: _Boxes, item_bytes: int) -> bool:
+    """False if many reads would each map nearly all pages of this source. Its first piece stands for all."""
+    first_box = next(iter(boxes.values()))
+    # In row-major order, a piece is contiguous from the last axis back to the first one that it does not span.
     run_bytes = item_bytes
-    for axis, length in zip(reversed(next(iter(boxes.values()))), reversed(_shape_of(boxes)), strict=True):
-        run_bytes *= axis.stop
-        if axis.stop < length:
+    for axis_slice, length in zip(reversed(first_box), reversed(_source_shape(boxes)), strict=True):
+        run_bytes *= axis_slice.stop
+        if axis_slice.stop < length:
             break
     return len(boxes) <= _READS_PER_PAGE_MAX or run_bytes >= _RUN_BYTES_MIN
 
 
-def _cut_task(
-    bundle: Key, exchange: _Exchange, views: Mapping[Key, _View], boxes: Mapping[Key, Mapping[int, Box]]
+def _build_cut_task(
+    bundle: Key, exchange: _RechunkExchange, views: Mapping[Key, _BlockView], boxes_by_write: Mapping[Key, _Boxes]
 ) -> Task:
-    """Gives the same list of pieces as the bundle."""
-    numbers: dict[Key, int] = {}
+    """Returns a task that replaces a bundle: it cuts the same list of pieces out of whole blocks."""
+    part = exchange.bundles[bundle]
+    # Several sources may be slices of one base, which the task takes only once.
+    base_numbers: dict[Key, int] = {}
     cuts = []
     for write in exchange.writes:
-        base, indexes = views[write]
-        number = numbers.setdefault(base, len(numbers))
-        cuts.append((number, (*indexes, boxes[write][exchange.bundles[bundle]])))
-    return Task(bundle, cut_pieces, tuple(cuts), *map(TaskRef, numbers))
+        view = views[write]
+        base_number = base_numbers.setdefault(view.base, len(base_numbers))
+        box = boxes_by_write[write][part]
+        cuts.append((base_number, (*view.indexes, box)))
+    return Task(bundle, cut_pieces, tuple(cuts), *map(TaskRef, base_numbers))

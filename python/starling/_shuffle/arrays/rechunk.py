@@ -1,6 +1,7 @@
-"""A rechunk as exchanges. A piece is a box of its source, and a target waits only for the sources that it overlaps.
+"""A rechunk as exchanges. A piece is a *box* of its source: a slice along each axis.
 
-`_plan_axis` chooses the pieces, for the bundles of `grid.Bundler`. Workers run `write_block` and `read_boxes`.
+A target waits only for the sources that it overlaps. `_plan_axis` chooses the pieces, for the bundles of
+`grid.Bundler`. Workers run `write_block` and `read_boxes`.
 """
 
 from __future__ import annotations
@@ -11,8 +12,8 @@ import math
 import pickle
 import zlib
 from collections import OrderedDict, defaultdict
-from collections.abc import Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import numpy as np
 from dask.array.chunk import getitem
@@ -24,24 +25,31 @@ from dask.base import tokenize
 from starling._protocol.portable_functions import PortableFunction
 from starling._shuffle.arrays.grid import (
     BUNDLE_TASKS_PER_PIECE_MAX,
-    Axis,
+    AxisLayout,
+    BlockIndex,
     Bundler,
-    Index,
-    grid_tasks,
+    Chunks,
+    FunctionAndArguments,
+    build_grid_tasks,
     group_sources,
-    pack,
+    pack_sizes,
 )
 from starling._shuffle.layers import add_layer
 
-_Overlaps = Sequence[Sequence[tuple[int, slice]]]
-"""For each target along an axis, its sources and its slice of each."""
-Box = tuple[slice, ...]
+Box: TypeAlias = tuple[slice, ...]
+_Overlaps: TypeAlias = Sequence[Sequence[tuple[int, slice]]]
+"""What Dask's `old_to_new` gives for one axis: for each target, its sources and its slice of each."""
+_WriteAxis: TypeAlias = tuple[int, int, bytes]
+"""What a write gets for each axis: its first bundle, the number of parts, and the packed sizes of its pieces."""
+_ReadAxis: TypeAlias = tuple[tuple[int, ...], Sequence[int]]
+"""What a read gets for each axis: the number of sources in each of its groups, and the sizes of its targets."""
 
 _DENSE_RECHUNKS_MAX: Final = 4096
+"""Bounds the memory of `_dense_rechunks`, since nothing reports when an array is no longer used."""
 
 
 class DenseRechunk(NamedTuple):
-    """What `local_rechunk.py` must know of a rechunk of NumPy's arrays, and the tasks do not tell."""
+    """A rechunk of NumPy arrays of numbers or times. `local_rechunk.py` needs these facts, which the tasks lack."""
 
     token: str
     item_bytes: int
@@ -50,133 +58,188 @@ class DenseRechunk(NamedTuple):
 
 
 _dense_rechunks: Final[OrderedDict[str, DenseRechunk]] = OrderedDict()
-"""The latest ones, by their tokens. Any other stays an exchange."""
+"""The latest dense rechunks, by their tokens. A rechunk that is not listed here stays an exchange."""
 
 
-class _Plan(NamedTuple):
-    """An axis, with the arguments that writes and reads get for it."""
-
-    axis: Axis
-    writes: dict[int, tuple[int, int, bytes]]
-    reads: list[tuple[tuple[int, ...], tuple[int, ...]]]
+class _AxisPlan(NamedTuple):
+    layout: AxisLayout
+    writes: dict[int, _WriteAxis]
+    """By source."""
+    reads: list[_ReadAxis]
+    """By bundle."""
 
 
 class UnevenChunksError(Exception):
     """An exchange would have far more parts than the rechunk has pieces."""
 
 
-def rechunk(array: Any, chunks: Any) -> Any:
-    """The rechunked array, or None if Dask needs only few tasks. May raise `UnevenChunksError`."""
+def rechunk(array: Array, chunks: Chunks) -> Array | None:
+    """Returns the rechunked array, or None if Dask needs only a few tasks for it. May raise `UnevenChunksError`."""
     if array.size == 0:
         return None
-    overlaps = old_to_new(array.chunks, chunks)
-    piece_count = math.prod(sum(map(len, along_axis)) for along_axis in overlaps)
+    overlaps_by_axis = old_to_new(array.chunks, chunks)
+    piece_count = 1
+    for overlaps in overlaps_by_axis:
+        piece_count *= sum(map(len, overlaps))
     block_count = array.npartitions + math.prod(map(len, chunks))
+    # Dask has a task for each piece, and an exchange has one for each source and target.
     if piece_count <= block_count:
         return None
+
     bundler = Bundler(array, chunks, piece_count, block_count)
-    plans = [_plan_axis(it, chunks[axis], bundler.bundle(axis, _find_runs(it))) for axis, it in enumerate(overlaps)]
-    bundle_task_count = math.prod(sum(group.width for group in plan.axis.groups) for plan in plans)
+    plans = []
+    for axis, overlaps in enumerate(overlaps_by_axis):
+        bundles = bundler.bundle_axis(axis, _find_runs(overlaps))
+        plans.append(_plan_axis(overlaps, chunks[axis], bundles))
+    layouts = [plan.layout for plan in plans]
+    bundle_task_count = math.prod(layout.count_parts() for layout in layouts)
     if bundle_task_count > BUNDLE_TASKS_PER_PIECE_MAX * piece_count:
         raise UnevenChunksError
 
-    def write_call(source: Index) -> tuple[Any, ...]:
+    def write_call(source: BlockIndex) -> FunctionAndArguments:
         return write_block, tuple(plan.writes[position] for plan, position in zip(plans, source, strict=True))
 
-    def read_call(bundle: Index) -> tuple[Any, ...]:
+    def read_call(bundle: BlockIndex) -> FunctionAndArguments:
         return read_boxes, tuple(plan.reads[position] for plan, position in zip(plans, bundle, strict=True))
 
     token = tokenize(array, chunks)
-    if type(meta_from_array(array)) is np.ndarray and array.dtype.kind in "biufcmM" and not math.isnan(array.size):
-        bundled_count = math.prod(sum(sum(counts) for counts, _ in plan.reads) for plan in plans)
-        _dense_rechunks[token] = DenseRechunk(token, array.dtype.itemsize, array.nbytes / bundled_count)
-        if len(_dense_rechunks) > _DENSE_RECHUNKS_MAX:
-            _dense_rechunks.popitem(last=False)
+    _remember_if_dense(array, token, plans)
     name = f"rechunk-merge-{token}"
-    tasks = grid_tasks(array.name, name, [plan.axis for plan in plans], write_call, read_call)
+    tasks = build_grid_tasks(array.name, name, layouts, write_call, read_call)
     return Array(add_layer(array, name, tasks), name, chunks, meta=array)
 
 
-def dense_rechunk_of(exchange_key: str) -> DenseRechunk | None:
-    return _dense_rechunks.get(exchange_key.rpartition("-")[2])
+def _remember_if_dense(array: Array, token: str, plans: Sequence[_AxisPlan]) -> None:
+    has_numbers_or_times = type(meta_from_array(array)) is np.ndarray and array.dtype.kind in "biufcmM"
+    if not has_numbers_or_times or math.isnan(array.size):
+        return
+    piece_count = 1
+    for plan in plans:
+        piece_count *= sum(sum(source_counts) for source_counts, _ in plan.reads)
+    _dense_rechunks[token] = DenseRechunk(token, array.dtype.itemsize, piece_bytes=array.nbytes / piece_count)
+    if len(_dense_rechunks) > _DENSE_RECHUNKS_MAX:
+        _dense_rechunks.popitem(last=False)
+
+
+def find_dense_rechunk(exchange_key: str) -> DenseRechunk | None:
+    """Returns the dense rechunk to which an exchange belongs, if there is one."""
+    token = exchange_key.rpartition("-")[2]
+    return _dense_rechunks.get(token)
 
 
 def _find_runs(overlaps: _Overlaps) -> list[range]:
-    """The runs of targets that lie in the same source. A target that straddles a border is a run of its own."""
-    sources = [pieces[0][0] if len(pieces) == 1 else None for pieces in overlaps]
-    starts = [at for at, source in enumerate(sources) if at == 0 or source is None or source != sources[at - 1]]
-    return list(itertools.starmap(range, itertools.pairwise([*starts, len(sources)])))
+    """Returns the runs of targets that lie in the same source. A target with several sources is a run of its own."""
+    starts = []
+    previous_source = None
+    for target, pieces in enumerate(overlaps):
+        only_source = None
+        if len(pieces) == 1:
+            only_source, _ = pieces[0]
+        if only_source is None or only_source != previous_source:
+            starts.append(target)
+        previous_source = only_source
+    return [range(start, stop) for start, stop in itertools.pairwise([*starts, len(overlaps)])]
 
 
-def _plan_axis(overlaps: _Overlaps, target_sizes: tuple[int, ...], bundles: list[range]) -> _Plan:
+def _plan_axis(overlaps: _Overlaps, target_sizes: Sequence[int], bundles: list[range]) -> _AxisPlan:
+    """Chooses the pieces of each source along one axis. `bundles` has the targets of each bundle."""
     piece_sizes: dict[int, list[int | None]] = defaultdict(list)
     reaches: dict[int, range] = {}
-    for number, targets in enumerate(bundles):
-        for source, first in overlaps[targets.start]:
-            stop = first.stop if len(targets) == 1 else overlaps[targets[-1]][0][1].stop
-            piece_sizes[source].append(None if stop is None else int(stop - first.start))
-            reaches[source] = range(reaches[source].start if source in reaches else number, number + 1)
-    axis = Axis(bundles, group_sources(reaches, lambda reach: reach))
-    writes = {
-        it: (group.bundles.start, group.width, pack(piece_sizes[it])) for group in axis.groups for it in group.sources
-    }
-    reads = [
-        (tuple(len(group.sources) for group in groups), target_sizes[targets.start : targets.stop])
-        for targets, groups in zip(bundles, axis.groups_by_bundle(), strict=True)
-    ]
-    return _Plan(axis, writes, reads)
+    for bundle, targets in enumerate(bundles):
+        for source, first_slice in overlaps[targets.start]:
+            last_slice = first_slice
+            if len(targets) > 1:
+                # All targets of the bundle lie in this one source, and share one piece.
+                _, last_slice = overlaps[targets[-1]][0]
+            # A slice has no end if the chunks of this axis are unknown.
+            size = None if last_slice.stop is None else int(last_slice.stop - first_slice.start)
+            piece_sizes[source].append(size)
+            first_bundle = reaches[source].start if source in reaches else bundle
+            reaches[source] = range(first_bundle, bundle + 1)
+    # Only sources with the same reach share a group, so that a read waits for no source that it does not overlap.
+    layout = AxisLayout(bundles, group_sources(reaches, classify=lambda reach: reach))
+
+    writes = {}
+    for group in layout.groups:
+        for source in group.sources:
+            writes[source] = (group.bundles.start, group.width, pack_sizes(piece_sizes[source]))
+    reads: list[_ReadAxis] = []
+    for targets, groups in zip(bundles, layout.groups_by_bundle(), strict=True):
+        source_counts = tuple(len(group.sources) for group in groups)
+        reads.append((source_counts, target_sizes[targets.start : targets.stop]))
+    return _AxisPlan(layout, writes, reads)
 
 
 @PortableFunction
-def write_block(axes: Sequence[tuple[int, int, bytes]], block: Any) -> list[Any]:
-    # Each axis has the first bundle, the number of parts, and the sizes of the pieces.
-    boxes: list[tuple[int, tuple[slice, ...]]] = [(0, ())]
-    for first, width, packed in axes:
-        sizes = pickle.loads(zlib.decompress(packed))
-        slices = list(itertools.starmap(slice, itertools.pairwise([0, *itertools.accumulate(sizes)])))
-        boxes = [(part * width + at % width, (*box, it)) for part, box in boxes for at, it in enumerate(slices, first)]
-    pieces = [None] * math.prod(axis[1] for axis in axes)
+def write_block(axes: Sequence[_WriteAxis], block: Any) -> list[Any]:
+    # The shuffle write: returns the piece of the block for each part, or None for a part that it does not reach.
+    # `find_boxes` must find the same boxes. Each axis extends the boxes so far by one slice.
+    boxes: list[tuple[int, Box]] = [(0, ())]
+    part_count = 1
+    for first_bundle, width, packed_sizes in axes:
+        sizes = pickle.loads(zlib.decompress(packed_sizes))
+        borders = [0, *itertools.accumulate(sizes)]
+        slices = list(map(slice, borders, borders[1:]))
+        extended = []
+        for part, box in boxes:
+            for bundle, next_slice in enumerate(slices, first_bundle):
+                extended.append((part * width + bundle % width, (*box, next_slice)))
+        boxes = extended
+        part_count *= width
+    pieces = [None] * part_count
     for part, box in boxes:
-        # A view is made contiguous when it is pickled.
+        # A view needs no copy here, since it is made contiguous when it is pickled.
         pieces[part] = block[box] if len(boxes) > 1 else block
     return pieces
 
 
 @PortableFunction
-def read_boxes(axes: Sequence[tuple[Sequence[int], Sequence[int]]], *exchanges: list[Any]) -> Any:
-    # Each axis has the number of sources in each group, and the sizes of the targets.
-    def split(sizes: Any) -> Any:
-        return itertools.starmap(slice, itertools.pairwise([0, *itertools.accumulate(sizes)]))
+def read_boxes(axes: Sequence[_ReadAxis], *exchanges: list[Any]) -> Any:
+    # The shuffle read: returns the target of a bundle, or a list of targets if it has several.
+    def to_slices(sizes: Sequence[int]) -> Iterator[slice]:
+        borders = [0, *itertools.accumulate(sizes)]
+        return map(slice, borders, borders[1:])
 
-    shape = [sum(counts) for counts, _ in axes]
+    # The pieces form a grid, of which each exchange delivers one box. They are put into row-major order.
+    shape = [sum(source_counts) for source_counts, _ in axes]
     grid = np.arange(math.prod(shape)).reshape(shape)
+    exchange_slices = [to_slices(source_counts) for source_counts, _ in axes]
     pieces: list[Any] = [None] * grid.size
-    for box, exchange in zip(itertools.product(*(split(counts) for counts, _ in axes)), exchanges, strict=True):
+    for box, exchange in zip(itertools.product(*exchange_slices), exchanges, strict=True):
         for position, piece in zip(grid[box].flat, exchange, strict=True):
             pieces[position] = piece
 
-    def concatenate(arrays: Any) -> Any:
-        return concatenate3(reshapelist(shape, arrays)) if len(arrays) > 1 else arrays[0]
+    def concatenate(arrays: list[Any]) -> Any:
+        if len(arrays) > 1:
+            return concatenate3(reshapelist(shape, arrays))
+        return arrays[0]
 
-    boxes = list(itertools.product(*(split(sizes) if len(sizes) > 1 else [slice(None)] for _, sizes in axes)))
-    if len(boxes) == 1:
+    # A single target takes the whole axis, whose size may be unknown.
+    target_slices = [to_slices(sizes) if len(sizes) > 1 else [slice(None)] for _, sizes in axes]
+    target_boxes = list(itertools.product(*target_slices))
+    if len(target_boxes) == 1:
         return concatenate(pieces)
     if all(isinstance(piece, np.ndarray) for piece in pieces):
         whole = concatenate(pieces)
-        return [getitem(whole, box) for box in boxes]
-    # Other types may lose the ability to be sliced. Along an axis with several targets there is only one source.
-    return [concatenate([piece[box] for piece in pieces]) for box in boxes]
+        return [getitem(whole, box) for box in target_boxes]
+    # Arrays of other types may not support slicing once they are concatenated, so their pieces are sliced first. The
+    # same box fits each piece, since there is only one source along an axis with several targets.
+    targets = []
+    for box in target_boxes:
+        targets.append(concatenate([piece[box] for piece in pieces]))
+    return targets
 
 
 @functools.lru_cache(maxsize=64)
-def boxes_of(axes: tuple[tuple[int, int, bytes], ...]) -> Mapping[int, Box]:
-    """The pieces that `write_block` cuts, by their parts."""
+def find_boxes(axes: tuple[_WriteAxis, ...]) -> Mapping[int, Box]:
+    """Returns the boxes that `write_block` cuts, by their part numbers. Most writes of a rechunk have equal `axes`."""
     boxes: dict[int, Box] = {0: ()}
-    for first, width, packed in axes:
-        borders = [0, *itertools.accumulate(pickle.loads(zlib.decompress(packed)))]
+    for first_bundle, width, packed_sizes in axes:
+        sizes = pickle.loads(zlib.decompress(packed_sizes))
+        borders = [0, *itertools.accumulate(sizes)]
         extended = {}
         for part, box in boxes.items():
-            for bundle, (start, stop) in enumerate(itertools.pairwise(borders), first):
+            for bundle, (start, stop) in enumerate(itertools.pairwise(borders), first_bundle):
                 extended[part * width + bundle % width] = (*box, slice(start, stop))
         boxes = extended
     return boxes
@@ -184,14 +247,15 @@ def boxes_of(axes: tuple[tuple[int, int, bytes], ...]) -> Mapping[int, Box]:
 
 @PortableFunction
 def cut_pieces(cuts: Sequence[tuple[int, Sequence[Any]]], *blocks: Any) -> list[Any]:
-    # Each cut has the number of its block, and the indexes that lead to the piece.
+    # Cuts the pieces of a bundle out of whole blocks, for `local_rechunk.py`. Each cut has the number of its block, and
+    # the indexes that are applied to that block in turn.
     pieces = []
     for number, indexes in cuts:
         piece = blocks[number]
         for index in indexes:
             piece = piece[index]
         pieces.append(piece)
-    # A read copies its pieces only if it has several.
+    # `read_boxes` copies its pieces only if it has several. A single one would remain a view of the whole block.
     if len(pieces) == 1 and isinstance(pieces[0], np.ndarray):
         return [pieces[0].copy()]
     return pieces
