@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Callable, Iterable
-from typing import Any
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from dask.base import tokenize
 from tlz import groupby  # type: ignore[import-untyped]
@@ -16,30 +16,48 @@ from starling._dask_compat.graphs import Task, TaskRef
 from starling._protocol.portable_functions import PortableFunction
 from starling._shuffle.layers import add_layer
 
+if TYPE_CHECKING:
+    from dask.bag import Bag
 
-def group_like_tasks(bag: Any, grouper: Any, hash_key: Callable[[Any], int], max_branch: int | None) -> Any:
-    """Dask's stages each split by the same factor, so the number of partitions is rounded up to a power."""
-    count, max_branch = bag.npartitions, max_branch or 32
-    stages = math.ceil(math.log(count) / math.log(max_branch))
-    if stages > 1:
-        count = math.ceil(count ** (1 / stages)) ** stages
-    return _group(bag, grouper, hash_key, count, tokenize(bag, grouper, hash_key, max_branch))
+_GetKey: TypeAlias = Callable[[Any], Any]
+_HashKey: TypeAlias = Callable[[Any], int]
 
-
-def group_like_disk(bag: Any, grouper: Any, count: int | None) -> Any:
-    """This method accepts any number of partitions, and an index as the grouper."""
-    count = count or bag.npartitions
-    token = tokenize(bag, grouper, count, "disk")
-    return _group(bag, grouper if callable(grouper) else getter(grouper), hash_token, count, token)
+_DASK_MAX_BRANCH: Final = 32
+"""Dask's default for `max_branch`: the most partitions into which one stage of its shuffle splits a partition."""
 
 
-def _group(bag: Any, grouper: Any, hash_key: Callable[[Any], int], count: int, token: str) -> Any:
+def group_like_tasks(bag: Bag, grouper: _GetKey, hash_key: _HashKey, max_branch: int | None) -> Bag:
+    """Returns the same partitions as `bag.groupby(grouper, shuffle="tasks")`."""
+    target_count = bag.npartitions
+    max_branch = max_branch or _DASK_MAX_BRANCH
+    stage_count = math.ceil(math.log(target_count) / math.log(max_branch))
+    if stage_count > 1:
+        # Each of Dask's stages splits by the same factor, so the number of partitions is rounded up to a power of it.
+        factor = math.ceil(target_count ** (1 / stage_count))
+        target_count = factor**stage_count
+    token = tokenize(bag, grouper, hash_key, max_branch)
+    return _build_grouped_bag(bag, grouper, hash_key, target_count, token)
+
+
+def group_like_disk(bag: Bag, grouper: Any, npartitions: int | None) -> Bag:
+    """Returns the same partitions as `bag.groupby(grouper, shuffle="disk")`. There, `grouper` may also be an index."""
+    target_count = npartitions or bag.npartitions
+    token = tokenize(bag, grouper, target_count, "disk")
+    if not callable(grouper):
+        grouper = getter(grouper)
+    return _build_grouped_bag(bag, grouper, hash_token, target_count, token)
+
+
+def _build_grouped_bag(bag: Bag, grouper: _GetKey, hash_key: _HashKey, target_count: int, token: str) -> Bag:
     name = f"shuffle-{token}"
-    keys = [(f"shuffle-write-{token}", number) for number in range(bag.npartitions)]
-    tasks, bundles = exchange_tasks(f"shuffle-exchange-{token}", keys, count)
-    tasks |= {key: Task(key, write_items, grouper, hash_key, count, TaskRef((bag.name, key[1]))) for key in keys}
-    tasks |= {(name, at): Task((name, at), read_items, grouper, TaskRef(key)) for at, key in enumerate(bundles)}
-    return type(bag)(add_layer(bag, name, tasks), name, count)
+    write_keys = [(f"shuffle-write-{token}", source) for source in range(bag.npartitions)]
+    tasks, bundle_keys = exchange_tasks(f"shuffle-exchange-{token}", write_keys, target_count)
+    for source, key in enumerate(write_keys):
+        tasks[key] = Task(key, write_items, grouper, hash_key, target_count, TaskRef((bag.name, source)))
+    for target, bundle_key in enumerate(bundle_keys):
+        key = (name, target)
+        tasks[key] = Task(key, read_items, grouper, TaskRef(bundle_key))
+    return type(bag)(add_layer(bag, name, tasks), name, target_count)
 
 
 @PortableFunction
@@ -49,23 +67,29 @@ def hash_token(key: Any) -> int:
 
 
 @PortableFunction
-def write_items(grouper: Any, hash_key: Callable[[Any], int], count: int, items: Iterable[Any]) -> list[list[Any]]:
+def write_items(grouper: _GetKey, hash_key: _HashKey, count: int, items: Iterable[Any]) -> list[list[Any]]:
+    # The shuffle write: distributes the items of a partition among `count` pieces, by the hashes of their keys.
     pieces: list[list[Any]] = [[] for _ in range(count)]
-    # Tokens are slow, so they are cached. Equal keys of other types, such as 1, 1.0 and True, have different ones.
-    cache: dict[Any, list[Any]] = {}
-    is_plain = {str, int, bytes}.issuperset
+    # Tokens are slow to compute, so each key's piece is cached. That is safe only for keys of these types, and tuples
+    # of them: 1, 1.0 and True are the same key in a dict, but have different tokens.
+    piece_by_key: dict[Any, list[Any]] = {}
+    are_cacheable = {str, int, bytes}.issuperset
     for item in items:
         key = grouper(item)
-        if not is_plain(map(type, key) if type(key) is tuple else (type(key),)):
+        key_types = map(type, key) if type(key) is tuple else (type(key),)
+        if not are_cacheable(key_types):
             piece = pieces[hash_key(key) % count]
-        elif key in cache:
-            piece = cache[key]
+        elif key in piece_by_key:
+            piece = piece_by_key[key]
         else:
-            piece = cache[key] = pieces[hash_key(key) % count]
+            piece = pieces[hash_key(key) % count]
+            piece_by_key[key] = piece
         piece.append(item)
     return pieces
 
 
 @PortableFunction
-def read_items(grouper: Any, pieces: list[list[Any]]) -> list[tuple[Any, list[Any]]]:
-    return list(groupby(grouper, itertools.chain.from_iterable(pieces)).items())
+def read_items(grouper: _GetKey, pieces: list[list[Any]]) -> list[tuple[Any, list[Any]]]:
+    # The shuffle read: returns each key of a target with its items.
+    items = itertools.chain.from_iterable(pieces)
+    return list(groupby(grouper, items).items())

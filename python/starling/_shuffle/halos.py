@@ -1,6 +1,8 @@
-"""On one machine, one task cuts all the halos of a block for `map_overlap`, where Dask has up to 8, or 26 in a volume.
+"""Joins the tasks that cut the halos of a block for `map_overlap` into one task, on a local cluster.
 
-Each neighbor takes the tuple of them all, which is small, or else mapped without a copy.
+A *halo* is a thin edge or corner of a block, which a neighboring block needs. Dask has a task for each: up to 8 for a
+block of two dimensions, and 26 for one of three. The joined task returns a tuple of them all, from which each neighbor
+selects its own. That is cheap on one machine, since the tuple is either small, or is mapped without a copy.
 """
 
 from __future__ import annotations
@@ -20,70 +22,82 @@ from starling._graph.step_facts import StepFacts
 from starling._graph.target import Target
 
 _HALOS_MIN: Final = 3
+"""The fewest halos of a block that are joined. Joining two would save only one task."""
 _DEPTH_MAX: Final = 32
-"""The halos of a block are freed together, so they must be thin."""
+"""The most items that a halo may be deep. Joined halos are freed only together, so they must be thin."""
 
 
 def join_halos(graph: TaskGraph, target: Target) -> None:
-    """Replaces `graph.nodes`."""
-    if not target.is_local or graph.saver.observes_tasks:
-        note_decline(OBSERVED_BY_JOURNAL if target.is_local else "the cluster is not a local one")
+    """Replaces `graph.nodes` with nodes in which one task cuts all halos of a block."""
+    if not target.is_local:
+        note_decline("the cluster is not a local one")
         return
-    groups = _find_halos(graph)
-    if not groups:
+    if graph.saver.observes_tasks:
+        note_decline(OBSERVED_BY_JOURNAL)
+        return
+    halos_by_block = _find_halos(graph)
+    if not halos_by_block:
         return
     fusible = {key for key in fusible_keys(graph, target) if not graph.nodes[key].block_fusion}
-    movable = fusible.difference(graph.outputs, graph.retained, graph.checkpoints, graph.splits)
+    removable = fusible.difference(graph.outputs, graph.retained, graph.checkpoints, graph.splits)
     dependents = dependents_of(graph.nodes)
     nodes = dict(graph.nodes)
     facts = StepFacts(graph)
-    all_halos = set().union(*groups)
-    selections: dict[Key, list[Task]] = defaultdict(list)
-    for group in groups:
-        halos = [key for key in group if key in movable and _can_take_tuple(dependents[key], fusible, all_halos)]
+    all_halos = set().union(*halos_by_block)
+    selections_by_reader: dict[Key, list[Task]] = defaultdict(list)
+    for candidates in halos_by_block:
+        halos = [key for key in candidates if key in removable and _can_take_tuple(dependents[key], fusible, all_halos)]
         if len(halos) < _HALOS_MIN:
-            note_decline("the halos of a block or their readers must stay separate tasks", group[0])
+            note_decline("the halos of a block or their readers must stay separate tasks", candidates[0])
             continue
-        # All have the same function, so the first two stand for them.
+        # All halos have the same function, so checking the first two is enough.
         if not facts.may_join(halos[:1], halos[1], Join.BRANCHES):
             continue
         layer, *index = halos[0]
-        joined = (f"halos-{layer}", *index)
-        nodes[joined] = Task(joined, tuple, List(*map(nodes.pop, halos)))
-        for number, key in enumerate(halos):
-            for reader in dependents[key]:
-                selections[reader].append(Task(key, operator.getitem, TaskRef(joined), number))
-    for reader, own in selections.items():
-        node = nodes[reader]
-        nodes[reader] = Task.fuse(*own, expand_node(node), key=reader)
+        joined_key = (f"halos-{layer}", *index)
+        halo_tasks = map(nodes.pop, halos)
+        nodes[joined_key] = Task(joined_key, tuple, List(*halo_tasks))
+        for position, halo in enumerate(halos):
+            for reader in dependents[halo]:
+                selections_by_reader[reader].append(Task(halo, operator.getitem, TaskRef(joined_key), position))
+    for reader, selections in selections_by_reader.items():
+        nodes[reader] = Task.fuse(*selections, expand_node(nodes[reader]), key=reader)
     graph.nodes = nodes
 
 
 def _can_take_tuple(readers: list[Key], fusible: Collection[Key], halos: Collection[Key]) -> bool:
+    """True if each reader of a halo can be fused with a task that selects the halo from the tuple."""
     return all(reader in fusible and reader not in halos for reader in readers)
 
 
 def _find_halos(graph: TaskGraph) -> list[list[Key]]:
-    """Those of each block that has several in one layer."""
-    groups: dict[Hashable, list[Key]] = defaultdict(list)
+    """Returns a list of keys for each block from which one layer cuts enough halos."""
+    halos_by_block: dict[Hashable, list[Key]] = defaultdict(list)
     for key, node in graph.nodes.items():
-        if type(node) is Task and node.func is operator.getitem and type(key) is tuple and _is_halo(node):
-            (source,) = map(graph.resolve, node.dependencies)
-            if source not in graph.splits:
-                groups[key[0], source].append(key)
-    return [keys for keys in groups.values() if len(keys) >= _HALOS_MIN]
+        is_getitem = type(node) is Task and node.func is operator.getitem
+        if is_getitem and type(key) is tuple and _cuts_halo(node):
+            (block,) = map(graph.resolve, node.dependencies)
+            if block not in graph.splits:
+                layer = key[0]
+                halos_by_block[layer, block].append(key)
+    return [keys for keys in halos_by_block.values() if len(keys) >= _HALOS_MIN]
 
 
-def _is_halo(node: Task) -> bool:
-    if len(node.args) != 2 or type(node.args[0]) not in (TaskRef, Alias) or type(node.args[1]) is not tuple:
+def _cuts_halo(getitem: Task) -> bool:
+    """True if the task takes a thin edge of its input on some axes, and everything on the others."""
+    if len(getitem.args) != 2:
         return False
-    if not all(type(item) is slice for item in node.args[1]):
+    block, index = getitem.args
+    if type(block) not in (TaskRef, Alias) or type(index) is not tuple:
         return False
-    edges = [item for item in node.args[1] if item != slice(None)]
+    if not all(type(item) is slice for item in index):
+        return False
+    edges = [item for item in index if item != slice(None)]
     return bool(edges) and all(map(_is_thin_edge, edges))
 
 
 def _is_thin_edge(edge: slice) -> bool:
+    """True for `[-depth:]` and `[:depth]` with a small depth."""
     if edge.stop is None:
         return edge.start in range(-_DEPTH_MAX, 0)
     return not edge.start and edge.stop in range(1, _DEPTH_MAX + 1)

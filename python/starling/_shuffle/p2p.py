@@ -12,7 +12,7 @@ import inspect
 import sys
 import warnings
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling._dask_compat import patching
 
@@ -22,60 +22,82 @@ if TYPE_CHECKING:
 
 SHUFFLE_METHOD: Final = "dataframe.shuffle.method"
 RECHUNK_METHOD: Final = "array.rechunk.method"
+
+
+class _DiskShuffle(NamedTuple):
+    """One of Dask's shuffles by the `disk` method."""
+
+    patch: str
+    """The name of the patch that replaces it."""
+    event: str
+    """When Dask chose the method, in the words of the warning."""
+    safe_option: str
+    """The argument with which the user can avoid it."""
+
+
 _DISK_SHUFFLES: Final = {
-    "partd": ("bag_groupby", "this bag was grouped", "shuffle='tasks'"),
-    "zpartd": ("lower_shuffle", "this frame was optimized", "shuffle_method='tasks'"),
+    "partd": _DiskShuffle("bag_groupby", "this bag was grouped", "shuffle='tasks'"),
+    "zpartd": _DiskShuffle("lower_shuffle", "this frame was optimized", "shuffle_method='tasks'"),
 }
-"""By the key prefix of a disk shuffle: the patch that replaces it, and the subject and advice for the warning."""
+"""By the key prefix of the task that creates the shuffle's `partd` store. Its key is a tuple of one string."""
 
 
 def check_disk_shuffles(graph: TaskGraph, target: Target) -> None:
-    """Checks for a `disk` shuffle, which is unsafe if workers have different disks. Raises an error if the patch that
-    replaces it cannot be applied. Otherwise the graph was built before any client existed, and this warns."""
+    """Reports each `disk` shuffle in the graph, since it is unsafe if workers have different disks.
+
+    Raises an error if the patch that replaces the shuffle cannot be applied. Otherwise the graph was built before any
+    client existed, and this only warns.
+    """
     if target.is_local or "partd" not in sys.modules:
         return
-    singles = (key[0] for key in graph.nodes if type(key) is tuple and len(key) == 1 and type(key[0]) is str)
-    for prefix in _DISK_SHUFFLES.keys() & {name.partition("-")[0] for name in singles}:
-        patch, subject, option = _DISK_SHUFFLES[prefix]
+    prefixes = set()
+    for key in graph.nodes:
+        if type(key) is tuple and len(key) == 1 and type(key[0]) is str:
+            prefixes.add(key[0].partition("-")[0])
+    for prefix in _DISK_SHUFFLES.keys() & prefixes:
+        shuffle = _DISK_SHUFFLES[prefix]
         danger = "the shuffle method `disk` would lose the data that other machines write"
-        patching.refuse_without((patch,), danger, f"give {option}")
+        patching.refuse_without((shuffle.patch,), danger, f"give {shuffle.safe_option}")
         warnings.warn(
-            f"{subject} before a client existed, and loses items unless all workers share one temporary folder: "
-            f"create the client first, or give {option}",
+            f"{shuffle.event} before a client existed, and loses items unless all workers share one temporary folder: "
+            f"create the client first, or give {shuffle.safe_option}",
             RuntimeWarning,
             stacklevel=1,
         )
 
 
-def is_chosen(name: str, method: object, setting: str) -> bool:
-    """True if the argument `method`, or else the setting, names this method."""
+def is_chosen(method: str, argument: object, config_key: str) -> bool:
+    """True if the user's `argument` names this method. Without an argument, Dask's configuration decides."""
     import dask.config
 
-    return bool((method or dask.config.get(setting, None)) == name)
+    chosen = argument or dask.config.get(config_key, None)
+    return bool(chosen == method)
 
 
-def _lower_shuffle(lower: Callable[..., Any], shuffle: Any, *args: Any, **kwargs: Any) -> Any:
+def _lower_shuffle(original: Callable[..., Any], shuffle: Any, *args: Any, **kwargs: Any) -> Any:
     if is_chosen("disk", shuffle.method, SHUFFLE_METHOD):
         # The `disk` method ignores `ignore_index`, and Dask's `meta` reflects that.
         shuffle = shuffle.substitute_parameters({"method": "tasks", "ignore_index": False})
-    return _lower_by_tasks("method", lower, shuffle, *args, **kwargs)
+    return _lower_without_p2p("method", original, shuffle, *args, **kwargs)
 
 
-def _lower_by_tasks(parameter: str, lower: Callable[..., Any], expression: Any, *args: Any, **kwargs: Any) -> Any:
+def _lower_without_p2p(parameter: str, original: Callable[..., Any], expression: Any, *args: Any, **kwargs: Any) -> Any:
+    """Lowers an expression whose shuffle method is in this parameter."""
     if is_chosen("p2p", getattr(expression, parameter, None), SHUFFLE_METHOD):
         expression = expression.substitute_parameters({parameter: "tasks"})
-    return lower(expression, *args, **kwargs)
+    return original(expression, *args, **kwargs)
 
 
-def _shuffle_by_tasks(shuffle: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    call = inspect.signature(shuffle).bind(*args, **kwargs)
+def _shuffle_without_p2p(original: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    call = inspect.signature(original).bind(*args, **kwargs)
     if is_chosen("p2p", call.arguments.get("shuffle_method"), SHUFFLE_METHOD):
         call.arguments["shuffle_method"] = "tasks"
-    return shuffle(*call.args, **call.kwargs)
+    return original(*call.args, **call.kwargs)
 
 
 WRAPPERS: Final[dict[str, patching.Wrapper]] = {
     "lower_shuffle": _lower_shuffle,
-    "lower_merge": functools.partial(_lower_by_tasks, "shuffle_method"),
-    "frame_shuffle": _shuffle_by_tasks,
+    "lower_merge": functools.partial(_lower_without_p2p, "shuffle_method"),
+    "frame_shuffle": _shuffle_without_p2p,
 }
+"""The wrapper of each patch, which `hooks` attaches."""
