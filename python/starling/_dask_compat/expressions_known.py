@@ -17,7 +17,7 @@ class Signature(NamedTuple):
 
 
 class _Classes(NamedTuple):
-    """Classes of one module that have the same :class:`Signature`. Each field lists names, separated by spaces."""
+    """Classes of one module with the same parameters and members. Each field lists names, separated by spaces."""
 
     names: str
     parameters: str

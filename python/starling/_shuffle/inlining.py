@@ -6,6 +6,7 @@ sides of a merge do.
 
 from __future__ import annotations
 
+import itertools
 import operator
 from collections import Counter
 from collections.abc import Hashable, Mapping
@@ -95,10 +96,8 @@ def _is_read(node: GraphNode, part_ids: _PartIds) -> bool:
 
 
 def _count_dependents(nodes: Mapping[Key, GraphNode]) -> Counter[Key]:
-    dependencies: list[Key] = []
-    for node in nodes.values():
-        dependencies += node.dependencies
-    return Counter(dependencies)
+    dependencies = (node.dependencies for node in nodes.values())
+    return Counter(itertools.chain.from_iterable(dependencies))
 
 
 def _find_exclusive_reads(

@@ -33,7 +33,7 @@ class Instruction(NamedTuple):
     writes: bool
     """True if it writes outside of its process."""
     is_worthwhile: bool
-    """True if its function has a rule that does more than pass on lazy blocks, which justifies interpreting a task."""
+    """True if the rule for its function gains enough to justify interpreting a task."""
 
 
 @dataclasses.dataclass(frozen=True, eq=False)

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 _Report: TypeAlias = dict[str, tuple[Dtype, int, int]]
 """What `source_tasks.read_report` returns for a partition. For each field: the dtype, the number of rows, and the
-number of values that are not missing."""
+number of values that are not missing. The dtype is None for a field with too many categories."""
 _Conversion: TypeAlias = Callable[[pa.Table], object]
 
 _REPORT_PRIORITY: Final = 2**20

@@ -113,7 +113,8 @@ class Findings:
     """Why the engine does not run the computation's `to_parquet`."""
     fully_matched: set[str] = field(default_factory=set)
     """The ids of the checks in `Translator.unmatched_checks` whose queries returned no row. They stand for join sides
-    without unmatched rows, sums that fit their narrow dtype, and timestamps that have NaT."""
+    without unmatched rows, sums that fit their narrow dtype, timestamps that have NaT, and parts of times that are
+    floats in only some partitions."""
     dtypes: dict[tuple[str, int], Dtype] = field(default_factory=dict)
     """The real dtype of each step whose example had another one, by `Step.key`."""
     sources: dict[str, Any] = field(default_factory=dict)

@@ -159,7 +159,7 @@ def _classify_reach(reach: range) -> tuple[int, int]:
 
     If only equal reaches shared a group, as in a rechunk, nearly every source would be an exchange of its own.
     """
-    # The start is rounded down to a power of two that is between a quarter and a half of the length.
+    # The start is rounded down to a multiple of a power of two, which is between a quarter and half of the length.
     scale = max(len(reach).bit_length() - 2, 0)
     return scale, reach.start >> scale
 

@@ -292,7 +292,7 @@ class ShufflePlanner:
             bundle_shares_by_side.append([source["bundles"] for source in sources])
         slot_totals = np.array(totals_by_side)
 
-        # This is twice the limit of `choose_width`, which leaves a margin.
+        # This is at least twice the limit of `choose_width`, which leaves a margin.
         bytes_max = self._capacity.thread_bytes / _THREAD_MEMORY_DIVISOR or 2 * _BUNDLE_BYTES_MAX
         large_bundles: set[int] = set()
         if first.width > 1:
