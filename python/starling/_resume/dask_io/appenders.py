@@ -13,7 +13,7 @@ from inspect import BoundArguments
 from typing import Any
 
 from starling._resume.dask_io.location import Location
-from starling._resume.dask_io.targets import Mode, Target, WriteCall
+from starling._resume.dask_io.targets import WriteCall, WriteMode, WriteTarget
 from starling._resume.dask_io.writer_context import WriterContext
 from starling._resume.effects.rollback import OTHER_WRITER
 from starling._resume.summary import START_OVER, repeated_effects
@@ -74,7 +74,9 @@ def _expand(pattern: Location) -> list[str]:
     return glob.glob(glob.escape(pattern.path).replace("[*]", "*"))
 
 
-def _prepare_hdf_files(context: WriterContext, target: Target, paths: list[str], count_rows: Callable[[], int]) -> None:
+def _prepare_hdf_files(
+    context: WriterContext, target: WriteTarget, paths: list[str], count_rows: Callable[[], int]
+) -> None:
     """Rolls back the files that an earlier run has created. What it has added to older ones stays."""
     job = context.job
     if not target.earlier_flags:
@@ -128,7 +130,7 @@ def write_sql(context: WriterContext, write: Callable[..., Any], call: BoundArgu
 
 def _append_once(
     context: WriterContext,
-    target: Target,
+    target: WriteTarget,
     measure: Callable[[], int],
     unit: str,
     write: Callable[..., Any],
@@ -154,7 +156,7 @@ def _append_once(
             f"an earlier run has appended {data} to {target.label}, "
             f"and appending again would repeat rows: restore its state before that{state}, {START_OVER}"
         )
-    record = WriteCall(Mode.APPEND, source, {"size": size})
+    record = WriteCall(WriteMode.APPEND, source, {"size": size})
     target.forget_remaining_calls()
     target.record_call(record)
     result = write(*call.args, **call.kwargs)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from starling._resume.dask_io.location import Location
-from starling._resume.dask_io.targets import Targets
+from starling._resume.dask_io.targets import WriteTargets
 from starling._resume.dask_io.write_log import WriteLog
 from starling._resume.journal.runs import GRACE_SECONDS
 from starling._resume.journal.writer import Writer
@@ -12,7 +12,7 @@ from starling._resume.journal.writer import Writer
 class ClientWrites:
     """It implements `write_hooks.Listener`."""
 
-    def __init__(self, writer: Writer, targets: Targets) -> None:
+    def __init__(self, writer: Writer, targets: WriteTargets) -> None:
         self._targets = targets
         self.log = WriteLog(writer)
 

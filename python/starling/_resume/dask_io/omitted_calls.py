@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from starling._resume import target_notes
 from starling._resume.dask_io import read_hooks
 from starling._resume.dask_io.location import Location
-from starling._resume.dask_io.targets import Target, Targets
+from starling._resume.dask_io.targets import WriteTarget, WriteTargets
 from starling._resume.summary import FINISH_ANYWAY, enumerate_files, warn
 from starling.errors import ResumeError
 
@@ -22,16 +22,16 @@ _FOLLOWS_PROBE: Final = "is written right after the script has tested for it, an
 
 
 class OmittedCalls:
-    def __init__(self, job: JournalRun, targets: Targets) -> None:
+    def __init__(self, job: JournalRun, targets: WriteTargets) -> None:
         self._job, self._targets = job, targets
         urls = set()
         for url in target_notes.find(target_notes.WRITTEN, job.contents.notes.values()):
             moved = (run.relocation.present_path(url) for run in job.contents.runs.values())
             urls.add(next((path for path in moved if path != url), url))
-        self._earlier = [Target(job, Location(url)) for url in sorted(urls)]
+        self._earlier = [WriteTarget(job, Location(url)) for url in sorted(urls)]
         self.protocols = {url.partition("://")[0] for url in urls if "://" in url}
         """Those of the remote targets of earlier runs."""
-        self._half_done: list[Target] = []
+        self._half_done: list[WriteTarget] = []
         self._has_new_target = False
         self._seen: set[str] = set()
         self.written_folders: set[str] = set()
@@ -47,7 +47,7 @@ class OmittedCalls:
         if any("://" in target.url for target in self._half_done):
             read_hooks.install()
 
-    def _lacks_files(self, target: Target) -> bool:
+    def _lacks_files(self, target: WriteTarget) -> bool:
         """True if the tasks of a call with `compute=False` have not written all files of a local target."""
         if IS_LAZY not in target.flags or "://" in target.url:
             return False
@@ -57,7 +57,7 @@ class OmittedCalls:
         present.update(f"{it['array']}/{name}".removeprefix(f"{target.url}/") for it in arrays for name in it["files"])
         return not (target.earlier_files <= present and _file_names(target) <= set(map(posixpath.basename, present)))
 
-    def _current(self, targets: list[Target]) -> Iterator[Target]:
+    def _current(self, targets: list[WriteTarget]) -> Iterator[WriteTarget]:
         """Those that still have what the earlier runs have written, in their present state."""
         for target in (self._targets.get(it.url, it) for it in targets):
             if not (target.is_recreated or target.is_truncated) and (
@@ -65,17 +65,17 @@ class OmittedCalls:
             ):
                 yield target
 
-    def _find_unfinished(self) -> Iterator[Target]:
+    def _find_unfinished(self) -> Iterator[WriteTarget]:
         return (it for it in self._current(self._half_done) if it.has_unfinished_call or self._omits_lazy_call(it))
 
-    def _omits_lazy_call(self, target: Target) -> bool:
+    def _omits_lazy_call(self, target: WriteTarget) -> bool:
         is_written = any(f"{it}/".startswith(f"{target.url}/") for it in self.written_folders)
         return IS_LAZY in target.flags and not (target.call_count or target.pending_call or is_written)
 
     def note_script_read(self, path: str) -> None:
         self._seen.update(target.url for target in self._half_done if path.startswith(f"{target.url}/"))
 
-    def check_call(self, target: Target) -> None:
+    def check_call(self, target: WriteTarget) -> None:
         """A script that has looked for a half-done output, and goes on to a new one, has taken it for finished."""
         if not target.earlier_calls:
             _refuse([it.url for it in self._find_unfinished() if self._job.script.has_looked_for(it.url)])
@@ -120,7 +120,7 @@ class OmittedCalls:
             )
 
 
-def _file_names(target: Target) -> set[str]:
+def _file_names(target: WriteTarget) -> set[str]:
     """Those of the calls of `to_parquet`, without the folders of partitions."""
     return {posixpath.basename(name) for call in target.earlier_calls for name in call.details.get("names", ())}
 

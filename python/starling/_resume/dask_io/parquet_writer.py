@@ -22,7 +22,7 @@ from fsspec.utils import stringify_path
 from starling._dask_compat.frames import ArrowDatasetEngine
 from starling._resume.dask_io.location import Location
 from starling._resume.dask_io.outputs import dataset_id
-from starling._resume.dask_io.targets import Mode, Target, WriteCall
+from starling._resume.dask_io.targets import WriteCall, WriteMode, WriteTarget
 from starling._resume.dask_io.tracker import earlier_manifests, remove_earlier_manifests
 from starling._resume.dask_io.write_rules import parquet_file_name
 from starling._resume.dask_io.writer_context import WriterContext
@@ -59,7 +59,7 @@ def write_parquet(context: WriterContext, write: Callable[..., Any], call: Bound
     return result
 
 
-def _find_leftovers(context: WriterContext, target: Target) -> None:
+def _find_leftovers(context: WriterContext, target: WriteTarget) -> None:
     files, ownership = dict(target.location.walk()), context.job.files.ownership
     partitions = _earlier_partitions(context, target)
     own = {}
@@ -71,20 +71,20 @@ def _find_leftovers(context: WriterContext, target: Target) -> None:
     target.leftovers.reset(own)
 
 
-def _overwrite(context: WriterContext, target: Target, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
+def _overwrite(context: WriterContext, target: WriteTarget, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
     context.job.files.refuse_replacing_input(target)
     target.leftovers.is_overwritten = True
     if not target.can_keep_files:
         target.forget_remaining_calls()
         target.leftovers.reset({})
-        return _record(target, write(), WriteCall(Mode.REPLACE), (), ())
+        return _record(target, write(), WriteCall(WriteMode.REPLACE), (), ())
     arguments["overwrite"] = False
     own = target.leftovers.stamps.keys()
     target.location.remove_files([name for name, _ in target.location.walk() if name not in own])
-    return _record(target, write(), WriteCall(Mode.REPLACE), (), own - _files_of(target, target.earlier_calls[1:]))
+    return _record(target, write(), WriteCall(WriteMode.REPLACE), (), own - _files_of(target, target.earlier_calls[1:]))
 
 
-def _append(context: WriterContext, target: Target, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
+def _append(context: WriterContext, target: WriteTarget, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
     context.job.files.refuse_unknown_append(target)
     earlier, source = target.earlier_call, None if target.is_recreated else context.fingerprint([arguments["df"]])
     files = dict(target.location.walk())
@@ -94,7 +94,7 @@ def _append(context: WriterContext, target: Target, write: Callable[[], Any], ar
     context.job.files.refuse_reading(target, added if target.call_count == 0 else ())
     base = files.keys() - added
     offset = sum(not any(part.startswith((".", "_")) for part in name.split("/")) for name in base)
-    if earlier is not None and earlier.mode is Mode.APPEND:
+    if earlier is not None and earlier.mode is WriteMode.APPEND:
         details, has_same_base = earlier.details, earlier.details["offset"] == offset
         is_repeated = has_same_base if target.is_recreated else earlier.has_source(source)
         if is_repeated:
@@ -105,7 +105,9 @@ def _append(context: WriterContext, target: Target, write: Callable[[], Any], ar
                 metadata = _earlier_metadata(target, earlier)
                 lazy_write = _with_parameters(write(), append=True, offset=details["offset"], fmd=metadata)
                 lazy_write = _avoid_names(context, lazy_write, taken, details["names"])
-                return _record(target, lazy_write, WriteCall(Mode.APPEND, source, details), base, _own_files(target))
+                return _record(
+                    target, lazy_write, WriteCall(WriteMode.APPEND, source, details), base, _own_files(target)
+                )
     if added and not target.is_recreated:
         raise ResumeError(
             f"an earlier run has written to {target.url}, and this run would append other data or at another place: "
@@ -119,10 +121,12 @@ def _append(context: WriterContext, target: Target, write: Callable[[], Any], ar
     if details["writes_metadata"] and not previous.get("writes_metadata"):
         content = operand("fmd") is not None and target.location.join("_metadata").read()
         details["metadata"] = base64.b64encode(content or b"").decode()
-    return _record(target, lazy_write, WriteCall(Mode.APPEND, source, details), base, ())
+    return _record(target, lazy_write, WriteCall(WriteMode.APPEND, source, details), base, ())
 
 
-def _check_other_writers(context: WriterContext, target: Target, taken: Iterable[str], has_same_base: bool) -> None:
+def _check_other_writers(
+    context: WriterContext, target: WriteTarget, taken: Iterable[str], has_same_base: bool
+) -> None:
     """Takes the foreign files with the names of this job's. One that the job has written may still have its rows."""
     files = map(target.location.join, taken)
     knows_all_runs = all(run.has_all_records for run in context.job.contents.runs.values())
@@ -154,7 +158,7 @@ def _avoid_names(context: WriterContext, lazy_write: Any, foreign: Collection[st
     return _with_parameters(lazy_write, name_function=table.__getitem__)
 
 
-def _earlier_metadata(target: Target, earlier: WriteCall) -> Any:
+def _earlier_metadata(target: WriteTarget, earlier: WriteCall) -> Any:
     """The `_metadata` to which an append adds. It is in the journal unless the previous call has just written it."""
     if "metadata" in earlier.details:
         content: bytes | None = base64.b64decode(earlier.details["metadata"])
@@ -163,17 +167,17 @@ def _earlier_metadata(target: Target, earlier: WriteCall) -> Any:
     return pq.read_metadata(io.BytesIO(content)) if content else None
 
 
-def _add_files(context: WriterContext, target: Target, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
+def _add_files(context: WriterContext, target: WriteTarget, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
     """Without `overwrite`, other jobs may write to the same folder, and the program may skip finished calls."""
     earlier, source = target.earlier_call, None if target.is_recreated else context.fingerprint([arguments["df"]])
     # The files of other data stay, unless the tasks write over them.
     is_repeated = target.is_recreated or (earlier is not None and earlier.has_source(source))
     own = _own_files(target) if is_repeated else set()
     base = dict(target.location.walk()).keys() - own - _files_of(target, target.remaining_calls[1:])
-    return _record(target, write(), WriteCall(Mode.UPDATE, source), base, own)
+    return _record(target, write(), WriteCall(WriteMode.UPDATE, source), base, own)
 
 
-def _record(target: Target, lazy_write: Any, call: WriteCall, base: Collection[str], own: Collection[str]) -> Any:
+def _record(target: WriteTarget, lazy_write: Any, call: WriteCall, base: Collection[str], own: Collection[str]) -> Any:
     """Records a call whose folder had the files `base` before it, and has its files `own` from earlier runs."""
     names, operand = _file_names(lazy_write), lazy_write.expr.operand
     name_function, offset = operand("name_function"), operand("offset")
@@ -203,13 +207,13 @@ def _with_parameters(lazy_write: Any, **parameters: Any) -> Any:
     return type(lazy_write)(lazy_write.expr.substitute_parameters(parameters))
 
 
-def _own_files(target: Target) -> set[str]:
+def _own_files(target: WriteTarget) -> set[str]:
     """The leftovers of the next call's counterpart."""
     calls = target.remaining_calls
     return _files_of(target, calls[:1]) - _files_of(target, calls[1:])
 
 
-def _files_of(target: Target, calls: Sequence[WriteCall]) -> set[str]:
+def _files_of(target: WriteTarget, calls: Sequence[WriteCall]) -> set[str]:
     """The leftovers of these calls."""
     return _named_by(target.leftovers.stamps, calls)
 
@@ -242,7 +246,7 @@ def _suffixes(file: str) -> Iterable[str]:
         yield file
 
 
-def _earlier_partitions(context: WriterContext, target: Target) -> set[str]:
+def _earlier_partitions(context: WriterContext, target: WriteTarget) -> set[str]:
     """The folders to which earlier runs have written: by the records of finished tasks, and the manifests of others."""
     writes = context.job.contents.known_writes()
     dataset = dataset_id(target.location)

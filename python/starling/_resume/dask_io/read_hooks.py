@@ -26,14 +26,14 @@ _OWN_MODULES: Final = tuple(
 )
 
 
-class Listener(Protocol):
+class ReadListener(Protocol):
     def prepare_hooked_read(self, path: str, is_tree: bool) -> None:
         """Takes a path without its protocol."""
 
     def prepare_unknown_reads(self) -> None: ...
 
 
-clients: Final[list[Listener]] = []
+clients: Final[list[ReadListener]] = []
 
 
 @functools.cache

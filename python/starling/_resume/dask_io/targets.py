@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
 
 
-class Mode(str, enum.Enum):
+class WriteMode(str, enum.Enum):
     """What a call does to the data that its target already has."""
 
     REPLACE = "replace"
@@ -33,7 +33,7 @@ class Mode(str, enum.Enum):
 class WriteCall:
     """What a later run must know about a call."""
 
-    mode: Mode
+    mode: WriteMode
     source: str | None = None
     """The fingerprint of the data, without the stamps of its input files. None if it has none, or is irrelevant."""
     details: dict[str, Any] = dataclasses.field(default_factory=dict)
@@ -43,7 +43,7 @@ class WriteCall:
         return source is not None and source == self.source
 
 
-class Target:
+class WriteTarget:
     """A folder, file or table, with its log of notes."""
 
     def __init__(self, job: JournalRun, location: Location) -> None:
@@ -81,7 +81,9 @@ class Target:
             del self.earlier_calls[entry["forget_from"] :]
         if "call" in entry:
             number, call = entry["number"], entry["call"]
-            self.earlier_calls[number : number + 1] = [WriteCall(Mode(call["mode"]), call["source"], call["details"])]
+            self.earlier_calls[number : number + 1] = [
+                WriteCall(WriteMode(call["mode"]), call["source"], call["details"])
+            ]
         self._running_call = entry.get("running", self._running_call)
         self.earlier_files.update(entry.get("files", ()))
         self.flags.update(entry.get("flags", ()))
@@ -106,7 +108,7 @@ class Target:
     def can_keep_files(self) -> bool:
         """True if the next call replaces the target, but all its files come from that call and those after it."""
         modes = [call.mode for call in self.earlier_calls]
-        return self.call_count == 0 and modes[:1] == [Mode.REPLACE] and Mode.REPLACE not in modes[1:]
+        return self.call_count == 0 and modes[:1] == [WriteMode.REPLACE] and WriteMode.REPLACE not in modes[1:]
 
     @property
     def needs_ownership(self) -> bool:
@@ -127,10 +129,10 @@ class Target:
             self._job.write_note(f"target-{self._name}-url", target_notes.encode(target_notes.WRITTEN, self.url))
         if call != self.earlier_call:
             self._log(number=self.call_count, call=dataclasses.asdict(call), running=self.call_count)
-            if call.mode is Mode.APPEND and not self.is_recreated:
+            if call.mode is WriteMode.APPEND and not self.is_recreated:
                 self.report_append()
         self.call_count += 1
-        self.is_recreated |= call.mode is Mode.REPLACE
+        self.is_recreated |= call.mode is WriteMode.REPLACE
 
     def end_call(self) -> None:
         """Called when a writer has returned."""
@@ -186,18 +188,18 @@ def _find_log_name(job: JournalRun, url: str) -> str:
     return next((name for name in names if job.read_note(f"target-{name}-0") is not None), names[0])
 
 
-class Targets(dict[str, Target]):
+class WriteTargets(dict[str, WriteTarget]):
     """The targets that a run has opened, by their URLs."""
 
     def __init__(self, job: JournalRun) -> None:
         self._job = job
 
-    def open(self, location: Location) -> Target:
+    def open(self, location: Location) -> WriteTarget:
         if location.url not in self:
-            self[location.url] = Target(self._job, location)
+            self[location.url] = WriteTarget(self._job, location)
         return self[location.url]
 
-    def containing(self, url: str) -> Iterator[tuple[Target, str]]:
+    def containing(self, url: str) -> Iterator[tuple[WriteTarget, str]]:
         """The open targets that contain a file or folder, each with its relative name there."""
         folder, parent = "", url if self else ""
         while parent != folder:

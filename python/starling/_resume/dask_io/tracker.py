@@ -23,11 +23,11 @@ from starling._resume.dask_io.outputs import (
     dataset_id,
 )
 from starling._resume.dask_io.ownership import Ownership
-from starling._resume.dask_io.targets import Target, Targets
+from starling._resume.dask_io.targets import WriteTarget, WriteTargets
 from starling._resume.fingerprints import rules
 from starling._resume.journal.relocation import is_within
 from starling._resume.observing import stamps
-from starling._resume.observing.callers import Caller, Origin
+from starling._resume.observing.callers import Caller, CodeOrigin
 from starling._resume.observing.observer import Unobserved
 from starling._resume.summary import START_OVER, overwritten_inputs
 from starling.errors import ResumeError
@@ -46,7 +46,7 @@ class FileTracker:
         rules.CALL_RULES.update(read_rules.CALL_RULES | write_rules.CALL_RULES)
         rules.OBJECT_RULES.update(read_rules.OBJECT_RULES)
         rules.OBSTACLES.update(read_rules.OBSTACLES)
-        self._job, self.targets = job, Targets(job)
+        self._job, self.targets = job, WriteTargets(job)
         self.omitted_calls = OmittedCalls(job, self.targets)
         self.ownership = Ownership(job)
         self.client_writes = ClientWrites(job.writer, self.targets)
@@ -94,7 +94,7 @@ class FileTracker:
         runs that would be in their way."""
         self.omitted_calls.check_reads(self._read_urls)
         self.client_writes.end_all()
-        chunks: dict[Target, list[str]] = collections.defaultdict(list)
+        chunks: dict[WriteTarget, list[str]] = collections.defaultdict(list)
         for outputs, is_skipped in ((skipped, True), (running, False)):
             for files in (it for it in outputs if isinstance(it, Files) and it is not NO_RECORD):
                 self.omitted_calls.written_folders.add(files.folder.url)
@@ -137,7 +137,7 @@ class FileTracker:
             kind, path = stamps.split(name)
             if kind in stamps.PATH_KINDS:
                 self._prepare_local_read(caller, kind, path)
-        elif action == "escape" and caller.owner is Origin.USER:
+        elif action == "escape" and caller.owner is CodeOrigin.USER:
             self.prepare_unknown_reads()
         elif action == "move":
             self.client_writes.before_move(Location(name), Location(str(details[0])))
@@ -151,7 +151,7 @@ class FileTracker:
         elif any(self.targets.containing(path)):
             # A library that probes a folder of Parquet files may go on to read it in native code.
             has_chunks = any(target.earlier_files for target, _ in self.targets.containing(path))
-            may_scan = caller.owner is not Origin.USER and not has_chunks
+            may_scan = caller.owner is not CodeOrigin.USER and not has_chunks
             self.prepare_read(path, is_tree=kind == stamps.LISTING or may_scan)
 
     def prepare_hooked_read(self, path: str, is_tree: bool) -> None:
@@ -184,7 +184,7 @@ class FileTracker:
             if is_affected and target.leftovers.premature and not target.is_in_call:
                 target.leftovers.set_aside_premature()
 
-    def prepare_unobserved_reads(self, target: Target) -> None:
+    def prepare_unobserved_reads(self, target: WriteTarget) -> None:
         """Called after a write. A later read may give no warning, in native code or in a task."""
         if not target.leftovers.premature:
             return
@@ -211,18 +211,18 @@ class FileTracker:
                 raise overwritten_inputs([url])
             target.set_flags(_OVERWRITES_INPUT)
 
-    def refuse_replacing_input(self, target: Target) -> None:
+    def refuse_replacing_input(self, target: WriteTarget) -> None:
         """Raises `ResumeError` if this run has read from a target that an earlier run has replaced."""
         prefix = f"{target.url}/"
         if target.call_count == 0 and target.earlier_calls and any(it.startswith(prefix) for it in self._read_urls):
             raise overwritten_inputs([target.url])
 
-    def refuse_reading(self, target: Target, names: Iterable[str]) -> None:
+    def refuse_reading(self, target: WriteTarget, names: Iterable[str]) -> None:
         """The same for these files, which an earlier run has added to the target."""
         if not self._read_urls.isdisjoint(f"{target.url}/{name}" for name in names):
             raise overwritten_inputs([target.url])
 
-    def refuse_unknown_append(self, target: Target) -> None:
+    def refuse_unknown_append(self, target: WriteTarget) -> None:
         """If the journal was damaged, an earlier run may have begun a write of which nothing is known."""
         if self._job.has_lost_notes and target.earlier_call is None and not target.is_recreated:
             raise ResumeError(
@@ -270,7 +270,7 @@ class FileTracker:
                 target.leftovers.put_back()
 
 
-def earlier_manifests(target: Target) -> list[str]:
+def earlier_manifests(target: WriteTarget) -> list[str]:
     """The files in which the tasks of an unfinished `to_parquet(partition_on=...)` have listed their outputs."""
     names = []
     for flag in target.earlier_flags:
@@ -280,5 +280,5 @@ def earlier_manifests(target: Target) -> list[str]:
     return names
 
 
-def remove_earlier_manifests(target: Target) -> None:
+def remove_earlier_manifests(target: WriteTarget) -> None:
     target.location.remove_files(earlier_manifests(target))

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from starling._resume.dask_io.location import Location
 from starling._resume.dask_io.omitted_calls import IS_LAZY
-from starling._resume.dask_io.targets import Target
+from starling._resume.dask_io.targets import WriteTarget
 from starling._resume.fingerprints.hashing import Facts, Hasher
 from starling._resume.journal.records import digest
 from starling._resume.summary import FINISH_ANYWAY
@@ -41,7 +41,7 @@ class WriterContext(NamedTuple):
                 self.job.files.prepare_unobserved_reads(target)
         return result
 
-    def open_target(self, location: Location) -> Target:
+    def open_target(self, location: Location) -> WriteTarget:
         """For a writer whose calls are recorded."""
         target = self.job.files.targets.open(location)
         self.job.files.omitted_calls.check_call(target)
@@ -52,7 +52,7 @@ class WriterContext(NamedTuple):
             target.leftovers.recover()
         return target
 
-    def _refuse_target_of_original(self, target: Target) -> None:
+    def _refuse_target_of_original(self, target: WriteTarget) -> None:
         # The stamps of a target within the original are read as those of the copy, so nothing could be continued.
         is_within = any(
             run.relocation.present_path(target.url) != target.url for run in self.job.contents.runs.values()

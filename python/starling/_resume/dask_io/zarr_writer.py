@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from starling._resume.dask_io import zarr_layout
 from starling._resume.dask_io.location import Location, Stamp
-from starling._resume.dask_io.targets import Mode, Target, WriteCall
+from starling._resume.dask_io.targets import WriteCall, WriteMode, WriteTarget
 from starling._resume.dask_io.write_log import PARTIAL_SUFFIX
 from starling._resume.dask_io.writer_context import WriterContext
 from starling._resume.effects.rollback import OTHER_WRITER
@@ -92,7 +92,7 @@ def _note_if_unobserved(context: WriterContext, store: object, folder: Location)
         context.job.files.ownership.note_unobserved_writer()
 
 
-def _write(target: Target, write: Callable[..., Any], call: BoundArguments) -> Any:
+def _write(target: WriteTarget, write: Callable[..., Any], call: BoundArguments) -> Any:
     try:
         result = write(*call.args, **call.kwargs)
         target.record_pending_call()
@@ -110,12 +110,12 @@ def _is_aligned(array: Any, widths: Any) -> bool:
 
 
 def _begin_creation(
-    context: WriterContext, target: Target, layout: str | None, overwrites: bool, variables: Collection[str] | None
+    context: WriterContext, target: WriteTarget, layout: str | None, overwrites: bool, variables: Collection[str] | None
 ) -> bool:
     """Returns True if the chunks of an earlier run are kept, and the writer must not delete or refuse them. An array
     has no `variables`."""
-    folder, call = target.location, WriteCall(Mode.REPLACE, details={"layout": layout})
-    is_repeated = target.call_count == 0 and target.earlier_calls and target.earlier_calls[0].mode is Mode.REPLACE
+    folder, call = target.location, WriteCall(WriteMode.REPLACE, details={"layout": layout})
+    is_repeated = target.call_count == 0 and target.earlier_calls and target.earlier_calls[0].mode is WriteMode.REPLACE
     files = {}
     if is_repeated:
         files = {name: stamp for name, stamp in folder.walk() if overwrites or not _is_stray(target, name, stamp)}
@@ -149,18 +149,18 @@ def _begin_creation(
     return False
 
 
-def _is_finished_chunk(context: WriterContext, target: Target, name: str, stamp: Stamp) -> bool:
+def _is_finished_chunk(context: WriterContext, target: WriteTarget, name: str, stamp: Stamp) -> bool:
     file = target.location.join(name)
     is_of_task = name in target.earlier_files or file.url in context.job.effects.files
     return is_of_task and not zarr_layout.is_metadata(name) and context.job.files.ownership.has_finished(file, stamp)
 
 
-def _remove_variables(target: Target, names: Collection[str]) -> None:
+def _remove_variables(target: WriteTarget, names: Collection[str]) -> None:
     target.leftovers.remove([file for file in target.leftovers.stamps if file.partition("/")[0] in names])
 
 
 def _find_foreign(
-    context: WriterContext, target: Target, files: Mapping[str, Stamp], variables: Collection[str] | None
+    context: WriterContext, target: WriteTarget, files: Mapping[str, Stamp], variables: Collection[str] | None
 ) -> set[str]:
     """The members of a store that are not as this job has left them."""
     own = {flag.removeprefix(_VARIABLE) for flag in target.earlier_flags if flag.startswith(_VARIABLE)}
@@ -185,14 +185,16 @@ def _find_foreign(
     return foreign
 
 
-def _is_stray(target: Target, name: str, stamp: Stamp) -> bool:
+def _is_stray(target: WriteTarget, name: str, stamp: Stamp) -> bool:
     """True for a file that is no part of the store, such as `.DS_Store` or the unfinished chunk of another writer."""
     if name.endswith(PARTIAL_SUFFIX):
         return bool(target.find_foreign({name: stamp}))
     return posixpath.basename(name).startswith(".") and not zarr_layout.is_metadata(name)
 
 
-def _begin_update(context: WriterContext, target: Target, layout: str | None, dataset: Any, append_dim: Any) -> None:
+def _begin_update(
+    context: WriterContext, target: WriteTarget, layout: str | None, dataset: Any, append_dim: Any
+) -> None:
     """For the modes that add variables to a store, or append to them."""
     folder, earlier = target.location, target.earlier_call
     names = list(map(str, dataset.variables))
@@ -214,15 +216,15 @@ def _begin_update(context: WriterContext, target: Target, layout: str | None, da
     if target.is_recreated and (earlier is None or earlier.details["layout"] != layout):
         _remove_variables(target, new)
     details = {"layout": layout, "new": new, "shapes": shapes, "length": dataset.sizes.get(append_dim, 0)}
-    target.record_call(WriteCall(Mode.UPDATE if append_dim is None else Mode.APPEND, source, details))
+    target.record_call(WriteCall(WriteMode.UPDATE if append_dim is None else WriteMode.APPEND, source, details))
 
 
-def _files_of_variable(target: Target, name: str) -> dict[str, Stamp]:
+def _files_of_variable(target: WriteTarget, name: str) -> dict[str, Stamp]:
     files = {f"{name}/{file}": stamp for file, stamp in target.location.join(name).walk()}
     return {file: stamp for file, stamp in files.items() if not _is_stray(target, file, stamp)}
 
 
-def _recreate_variable(target: Target, name: str, keeps_chunks: bool) -> None:
+def _recreate_variable(target: WriteTarget, name: str, keeps_chunks: bool) -> None:
     """For one that the earlier call has added. If somebody else has touched it, the writer finds it as it is."""
     target.leftovers.claim([file for file in target.leftovers.stamps if file.startswith(f"{name}/")])
     files = _files_of_variable(target, name)
@@ -232,7 +234,7 @@ def _recreate_variable(target: Target, name: str, keeps_chunks: bool) -> None:
         target.leftovers.roll_back({*filter(zarr_layout.is_metadata, files), *partial} if keeps_chunks else files)
 
 
-def _hide_later_variables(target: Target, names: Iterable[str]) -> None:
+def _hide_later_variables(target: WriteTarget, names: Iterable[str]) -> None:
     """Without its metadata, an array does not exist. The writer lists the arrays, so this cannot wait for a read."""
     metadata: dict[str, Stamp] = {}
     for call in target.remaining_calls[1:]:
@@ -251,11 +253,11 @@ def _ignore_missing_metadata() -> None:
 
 
 def _undo_append(
-    context: WriterContext, target: Target, earlier: WriteCall, source: str | None, shapes: Mapping[str, list[int]]
+    context: WriterContext, target: WriteTarget, earlier: WriteCall, source: str | None, shapes: Mapping[str, list[int]]
 ) -> None:
     """Gives the arrays the shapes that they had before the earlier call."""
-    if earlier.mode is not Mode.APPEND:
-        if shapes and (earlier.mode is Mode.REPLACE or earlier.details["new"]):
+    if earlier.mode is not WriteMode.APPEND:
+        if shapes and (earlier.mode is WriteMode.REPLACE or earlier.details["new"]):
             raise ResumeError(
                 f"an earlier run was creating {target.url} where this run appends to it: make the same calls in each "
                 f"run, whether or not the store exists, or remove the store, {START_OVER}"
@@ -284,7 +286,7 @@ def _undo_append(
     context.job.copies.report()
 
 
-def _check_appended_files(context: WriterContext, target: Target, variables: Iterable[str]) -> None:
+def _check_appended_files(context: WriterContext, target: WriteTarget, variables: Iterable[str]) -> None:
     """Raises `ResumeError` if appending again would write over what somebody else has written since."""
     ownership, files = context.job.files.ownership, {}
     for variable in variables:
@@ -302,7 +304,7 @@ def _check_appended_files(context: WriterContext, target: Target, variables: Ite
     target.leftovers.roll_back(name for name in files if name.endswith(PARTIAL_SUFFIX))
 
 
-def _command_to_resize(target: Target, shapes: Mapping[str, list[int]]) -> str:
+def _command_to_resize(target: WriteTarget, shapes: Mapping[str, list[int]]) -> str:
     url, shapes_text = (json.dumps(it, ensure_ascii=False) for it in (target.url, shapes))
     group = f'zarr.open_group({url}, mode="r+", use_consolidated=False)'
     resize = f"[group[name].resize(tuple(shape)) for name, shape in {shapes_text}.items()]"

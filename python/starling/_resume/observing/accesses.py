@@ -14,7 +14,7 @@ from starling._resume.journal.executions import LIBRARY_FUNCTION, Change, Execut
 from starling._resume.journal.records import KEY_BYTES, Kind, encode_json
 from starling._resume.observing import stamps
 from starling._resume.observing.appending import Appender
-from starling._resume.observing.callers import Caller, Origin
+from starling._resume.observing.callers import Caller, CodeOrigin
 from starling._resume.observing.stamps import FOLDER, MISSING
 from starling._resume.summary import effects_of_other_tasks
 
@@ -295,7 +295,7 @@ class Accesses:
     def escape(self, caller: Caller, means: str) -> None:
         """The task uses a subprocess or a connection."""
         self._has_subprocess |= means == SUBPROCESS
-        if caller.top_level is not Origin.LIBRARY:
+        if caller.top_level is not CodeOrigin.LIBRARY:
             self._inputs[f"{stamps.UNSEEN}what {_name_of(caller)} does through {means}"] = ""
 
     def refuse(self, caller: Caller, action: str) -> None:

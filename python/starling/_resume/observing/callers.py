@@ -29,7 +29,7 @@ _NUMBA_CACHE: Final = f"{_PACKAGE}_dask_compat/numba_cache.py"
 _QUIET_OWN_PATHS: Final = ("_code", "_core/error_files.py", "_resume", "_settings", "_worker/host_variables.py")
 
 
-class Origin(enum.Enum):
+class CodeOrigin(enum.Enum):
     STANDARD_LIBRARY = enum.auto()
     LIBRARY = enum.auto()
     STARLING = enum.auto()
@@ -39,11 +39,11 @@ class Origin(enum.Enum):
 
 
 class Caller(NamedTuple):
-    owner: Origin | None
+    owner: CodeOrigin | None
     """The innermost code that is not part of the standard library."""
     function: str | None
     """The outermost function or module of the user."""
-    top_level: Origin | None
+    top_level: CodeOrigin | None
     """Whose module is being imported, if any. The script does not count."""
     is_in_script: bool
     """True if all code of the user on the stack is the script's, and began at its top level."""
@@ -57,17 +57,17 @@ def find_caller(frame: FrameType | None, task_frame: FrameType | None = None) ->
         code = frame.f_code
         origin = origin_of(code.co_filename)
         # `pkgutil.get_data` reads through a loader.
-        if origin is Origin.QUIET and owner is None and code.co_name != "get_data":
+        if origin is CodeOrigin.QUIET and owner is None and code.co_name != "get_data":
             return None
         if function is None and code.co_filename in (_PARQUET_CLEANUP, _NUMBA_CACHE):
             return None
-        if origin is not Origin.STANDARD_LIBRARY and origin is not Origin.QUIET:
-            is_script = origin is Origin.USER and frame.f_globals.get("__name__") in SCRIPT_MODULES
+        if origin is not CodeOrigin.STANDARD_LIBRARY and origin is not CodeOrigin.QUIET:
+            is_script = origin is CodeOrigin.USER and frame.f_globals.get("__name__") in SCRIPT_MODULES
             # A worker process begins with `python -c`.
             if frame.f_back is None and code.co_filename == "<string>":
-                origin, is_script = Origin.STARLING, False
+                origin, is_script = CodeOrigin.STARLING, False
             owner = owner or origin
-            if origin is Origin.USER:
+            if origin is CodeOrigin.USER:
                 function, has_module = code.co_name, has_module or not is_script
             if code.co_name == "<module>" and frame.f_globals.get("__name__") not in SCRIPT_MODULES:
                 top_level = top_level or (None if code.co_filename.startswith("<") else origin)
@@ -78,24 +78,24 @@ def find_caller(frame: FrameType | None, task_frame: FrameType | None = None) ->
 
 
 @functools.lru_cache(8192)
-def origin_of(path: str) -> Origin:
+def origin_of(path: str) -> CodeOrigin:
     if path.startswith(_OBSERVER):
-        return Origin.STANDARD_LIBRARY
+        return CodeOrigin.STANDARD_LIBRARY
     if path.startswith(_PACKAGE):
-        return Origin.QUIET if path.startswith(_QUIET_OWN_PATHS, len(_PACKAGE)) else Origin.STARLING
+        return CodeOrigin.QUIET if path.startswith(_QUIET_OWN_PATHS, len(_PACKAGE)) else CodeOrigin.STARLING
     if "/site-packages/" in path or "/dist-packages/" in path:
-        return Origin.QUIET if _QUIET_PACKAGES.search(path) else Origin.LIBRARY
+        return CodeOrigin.QUIET if _QUIET_PACKAGES.search(path) else CodeOrigin.LIBRARY
     for folder in ("<frozen ", *_STANDARD_LIBRARY):
         if path.startswith(folder):
-            return Origin.QUIET if _QUIET_STANDARD_MODULES.match(path, len(folder)) else Origin.STANDARD_LIBRARY
+            return CodeOrigin.QUIET if _QUIET_STANDARD_MODULES.match(path, len(folder)) else CodeOrigin.STANDARD_LIBRARY
     # Libraries generate functions under such names. Those of `python -c` and of notebooks are the user's.
     is_generated = path.startswith("<") and not path.startswith(("<string>", "<stdin>", "<ipython", "<python-input"))
-    return Origin.STANDARD_LIBRARY if is_generated else Origin.USER
+    return CodeOrigin.STANDARD_LIBRARY if is_generated else CodeOrigin.USER
 
 
 def is_users_file(path: object) -> bool:
     """True for a file that belongs neither to Python nor to an installed package."""
-    return isinstance(path, str) and not path.startswith("<") and origin_of(path) is Origin.USER
+    return isinstance(path, str) and not path.startswith("<") and origin_of(path) is CodeOrigin.USER
 
 
 def is_users_module(name: object) -> bool:

@@ -18,7 +18,7 @@ from starling._dask_compat import patching
 from starling._resume.journal.executions import Operation
 from starling._resume.observing import libraries, observer, open_files, sqlite_tables, stamps
 from starling._resume.observing.accesses import CONNECTION, SUBPROCESS
-from starling._resume.observing.callers import SCRIPT_MODULES, Origin, is_users_file, is_users_module, origin_of
+from starling._resume.observing.callers import SCRIPT_MODULES, CodeOrigin, is_users_file, is_users_module, origin_of
 from starling._resume.observing.observer import observing, report_path, resolve, this_thread
 
 _EXISTENCE_TESTS: Final = frozenset(
@@ -116,7 +116,11 @@ def _list(frame: types.FrameType, name: Any) -> None:
 def _scan(frame: types.FrameType, name: Any) -> None:
     """The user's own code may ask the entries for their status."""
     _list(frame, name)
-    if frame.f_back and origin_of(frame.f_back.f_code.co_filename) is Origin.USER and (path := resolve(name or ".")):
+    if (
+        frame.f_back
+        and origin_of(frame.f_back.f_code.co_filename) is CodeOrigin.USER
+        and (path := resolve(name or "."))
+    ):
         for entry in os.listdir(path):
             observer.report(frame, "read", stamps.STATUS + os.path.join(path, entry))
 
@@ -129,7 +133,7 @@ def _change(action: str, frame: types.FrameType, name: Any, folder: int | None =
 def _make_folder(frame: types.FrameType, name: Any, _mode: int, folder: int) -> None:
     caller = frame.f_back
     may_exist = False
-    if caller is not None and origin_of(caller.f_code.co_filename) is Origin.STANDARD_LIBRARY:
+    if caller is not None and origin_of(caller.f_code.co_filename) is CodeOrigin.STANDARD_LIBRARY:
         may_exist = bool(caller.f_locals.get("exist_ok"))
     _change("make_folder", frame, name, folder, may_exist)
 
@@ -221,7 +225,7 @@ class _Probe(_Builtin):
             return
         caller: Any = frame
         # `pathlib` and `os.path` use only the type of the file.
-        while caller and origin_of(caller.f_code.co_filename) is Origin.STANDARD_LIBRARY:
+        while caller and origin_of(caller.f_code.co_filename) is CodeOrigin.STANDARD_LIBRARY:
             if caller.f_code.co_name in _EXISTENCE_TESTS:
                 return observer.report(frame, "read", stamps.EXISTENCE + path)
             caller = caller.f_back
@@ -282,7 +286,7 @@ def _read_variable(frame: Any, name: Any) -> None:
     while frame.f_back and frame.f_globals.get("__name__") in ("os", "collections.abc", __name__):
         reads_all |= frame.f_code.co_name in ("copy", "__iter__")
         frame = frame.f_back
-    is_users = origin_of(frame.f_code.co_filename) is Origin.USER
+    is_users = origin_of(frame.f_code.co_filename) is CodeOrigin.USER
     if (name := os.fsdecode(name)) in _set_variables:
         return
     if (is_users and not reads_all) or not _MACHINE_VARIABLES.fullmatch(name):
@@ -297,7 +301,7 @@ class _MissingModules:
             observing(self._report, name)
 
     def _report(self, frame: Any, name: str) -> None:
-        while frame and origin_of(frame.f_code.co_filename) in (Origin.QUIET, Origin.STANDARD_LIBRARY):
+        while frame and origin_of(frame.f_code.co_filename) in (CodeOrigin.QUIET, CodeOrigin.STANDARD_LIBRARY):
             frame = frame.f_back
-        if frame and origin_of(frame.f_code.co_filename) is Origin.USER:
+        if frame and origin_of(frame.f_code.co_filename) is CodeOrigin.USER:
             observer.report(frame, "read", stamps.MODULE + name, stamps.MISSING)

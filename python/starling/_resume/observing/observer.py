@@ -17,7 +17,7 @@ from starling._core.thread_frames import current_frames
 from starling._protocol import main_thread
 from starling._resume.observing import stamps
 from starling._resume.observing.accesses import CONNECTION, Accesses
-from starling._resume.observing.callers import Caller, Origin, find_caller
+from starling._resume.observing.callers import Caller, CodeOrigin, find_caller
 from starling.errors import ResumeError
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ _SYSTEM_FOLDERS: Final = (
 _PACKAGE_FOLDERS: Final = ("/site-packages/", "/dist-packages/", "/__pycache__/")
 
 
-class Task(Protocol):
+class ObservedTask(Protocol):
     def accesses(self) -> Accesses: ...
 
     def recorder(self) -> TaskRecorder: ...
@@ -114,7 +114,7 @@ class Unobserved:
 
 this_thread: Final = _Thread()
 memory: Final = Memory()
-running: Final[dict[int, Task]] = {}
+running: Final[dict[int, ObservedTask]] = {}
 """The tasks that have a save request, by thread."""
 scripts: Final[list[Callable[..., None]]] = []
 """Called with the caller, the action and the arguments of each access of the script."""
@@ -233,7 +233,7 @@ def report(frame: FrameType | None, action: str, name: str, *details: Any) -> No
     is_set_up = (is_worker or thread in task_context.functions_by_thread) and not caller.is_in_script
     if action == "read" and (caller.top_level or name.startswith(stamps.CODE) or (is_set_up and caller.function)):
         memory.add([(name, details[0] if details else stamps.take(name))])
-    elif caller.top_level is not Origin.LIBRARY:
+    elif caller.top_level is not CodeOrigin.LIBRARY:
         for script in scripts:
             script(caller, action, name, *details)
 
@@ -260,7 +260,7 @@ def _report_from_helper_thread(
             _report_to(task, caller, "refuse", "runs while another thread writes files", ())
 
 
-def _possible_owners() -> list[tuple[int, Task]]:
+def _possible_owners() -> list[tuple[int, ObservedTask]]:
     """The tasks that this helper thread may work for, each with its own thread."""
     requester = task_context.requesting_thread.get()
     if requester is not None:
@@ -268,7 +268,7 @@ def _possible_owners() -> list[tuple[int, Task]]:
     return [(thread, task) for thread, task in running.copy().items() if thread not in task_context.paused_threads]
 
 
-def _report_to(task: Task, caller: Caller | None, action: str, name: str, details: tuple[Any, ...]) -> None:
+def _report_to(task: ObservedTask, caller: Caller | None, action: str, name: str, details: tuple[Any, ...]) -> None:
     if caller is None or not _matters(caller, action, name):
         return
     accesses = task.accesses()
@@ -283,8 +283,8 @@ def _report_to(task: Task, caller: Caller | None, action: str, name: str, detail
 
 def _matters(caller: Caller, action: str, name: str) -> bool:
     """False for a library's own files. While a library is imported, only the files that it reads count."""
-    if caller.owner is Origin.LIBRARY and name.startswith(_LIBRARY_FOLDERS, 2 * (action == "read")):
+    if caller.owner is CodeOrigin.LIBRARY and name.startswith(_LIBRARY_FOLDERS, 2 * (action == "read")):
         return os.getcwd().startswith(_LIBRARY_FOLDERS)
-    if caller.top_level is not Origin.LIBRARY:
+    if caller.top_level is not CodeOrigin.LIBRARY:
         return True
     return action == "read" and name.startswith(stamps.CONTENTS) and stamps.status(name[2:]) != stamps.MISSING

@@ -16,7 +16,7 @@ from starling._resume.journal.executions import Operation
 from starling._resume.journal.records import digest
 from starling._resume.journal.runs import CLOCK_SKEW_SECONDS
 from starling._resume.observing import stamps
-from starling._resume.observing.callers import Caller, Origin
+from starling._resume.observing.callers import Caller, CodeOrigin
 from starling._resume.summary import enumerate_files, warn
 
 if TYPE_CHECKING:
@@ -52,7 +52,7 @@ class ScriptFiles:
     def __call__(self, caller: Caller, action: str, name: str, *details: object) -> None:
         if self._job.has_client:
             self._job.files.note_script_access(caller, action, name, details)
-        if caller.function is None or caller.owner is Origin.STARLING:
+        if caller.function is None or caller.owner is CodeOrigin.STARLING:
             return
         if action == "read":
             self._note_read(caller, *stamps.split(name))
@@ -74,7 +74,9 @@ class ScriptFiles:
 
     def _note_read(self, caller: Caller, kind: str, path: str) -> None:
         # Libraries probe a path before they write to it.
-        is_read = kind in (stamps.CONTENTS, stamps.TREE) or (kind in stamps.PATH_KINDS and caller.owner is Origin.USER)
+        is_read = kind in (stamps.CONTENTS, stamps.TREE) or (
+            kind in stamps.PATH_KINDS and caller.owner is CodeOrigin.USER
+        )
         if not is_read or len(self._probed) >= _PATHS_MAX:
             return
         self._job.policy.prepare_script_access(path, is_listing=kind in (stamps.LISTING, stamps.TREE))

@@ -87,7 +87,7 @@ def _watch(frame: types.FrameType, connection: Any, name: Any, has_one_thread: o
     if not (has_one_thread or _is_for_exclusive_pool(frame)):
         observer.report(frame, "open_shared_database", path)
         return
-    watcher = _Watcher(path)
+    watcher = _ConnectionWatcher(path)
     try:
         library.Connection.set_authorizer(connection, watcher.authorize)
         if os.path.realpath(path) in traced_paths:
@@ -97,7 +97,7 @@ def _watch(frame: types.FrameType, connection: Any, name: Any, has_one_thread: o
         return
 
 
-class _Watcher:
+class _ConnectionWatcher:
     """That of one connection."""
 
     def __init__(self, path: str) -> None:
