@@ -10,17 +10,19 @@ from starling._resume.journal.writer import Writer
 
 
 class ClientWrites:
-    """It implements `write_hooks.Listener`."""
+    """Implements `write_hooks.Listener` for the client. Files outside of the open targets are ignored."""
 
     def __init__(self, writer: Writer, targets: WriteTargets) -> None:
         self._targets = targets
         self.log = WriteLog(writer)
 
     def before_open(self, file: Location) -> None:
-        targets = [target for target, _ in self._targets.containing(file.url)]
-        if targets:
-            self._end(file.url)
-            self.log.begin(file, is_durable=not any(target.leftovers.is_overwritten for target in targets))
+        targets = [member.target for member in self._targets.containing(file.url)]
+        if not targets:
+            return
+        self._end_write(file.url)
+        is_overwritten = any(target.leftovers.is_overwritten for target in targets)
+        self.log.begin(file, is_durable=not is_overwritten)
 
     before_upload = before_open
 
@@ -30,18 +32,21 @@ class ClientWrites:
     def before_move(self, source: Location, destination: Location) -> None:
         if any(self._targets.containing(destination.url)):
             self.before_open(destination)
+            # A rename keeps the stamp, so the write can be ended in advance.
             self.log.end(destination.url, source.stamp())
 
     def end_all(self) -> None:
+        """Stamps the files of all writes that have begun."""
         for url in list(self.log.pending):
-            self._end(url)
+            self._end_write(url)
 
-    def _end(self, url: str) -> None:
+    def _end_write(self, url: str) -> None:
         write = self.log.pending.get(url)
         if write is None:
             return
-        # Closing is not observed, so much time may have passed, in which others may have written.
-        if (write.file.modification_time() or 0) <= write.time + GRACE_SECONDS:
+        # Closing a file is not observed, so the write may have ended long ago. A later change may be somebody else's.
+        modified = write.file.modification_time() or 0
+        if modified <= write.began + GRACE_SECONDS:
             self.log.end(url)
         else:
             self.log.pending.pop(url, None)

@@ -16,11 +16,13 @@ from starling._resume.effects.copies import move_file
 from starling._resume.observing.stamps import sync_file
 
 Stamp: TypeAlias = tuple[int, int | str]
-"""A file's size, and its modification time or ETag."""
+"""A file's size, and its modification time or ETag. It is a plain tuple, since it is hashed into fingerprints."""
 
 _VERSION_FIELDS: Final = ("ETag", "etag", "generation", "mtime", "LastModified", "last_modified", "created", "CRC")
+"""The fields of fsspec's `info` that change with a file, in the order of preference. File systems name them freely."""
 _OBJECT_STORES: Final = frozenset(("s3", "gs", "gcs", "abfs"))
 _LOOKUPS_BEFORE_LISTING: Final = 8
+"""Each lookup in an object store is a request, so after this many in one folder, a listing answers the rest."""
 _HIDDEN_SUFFIX: Final = ".starling-hidden"
 
 
@@ -37,21 +39,26 @@ class Location(NamedTuple):
 
     @classmethod
     def of(cls, path: Any, fs: Any = None) -> Location:
-        """Takes a path in a file system of fsspec or pyarrow."""
+        """Returns the location of a path in a file system of fsspec or PyArrow."""
+        # Zarr wraps a synchronous file system in an asynchronous one, which has the original in this attribute.
         fs = getattr(fs, "sync_fs", fs)
         if fs is not None and not hasattr(fs, "protocol"):
             from fsspec.implementations.arrow import ArrowFSWrapper
 
             fs = ArrowFSWrapper(fs)
         if fs is None or _protocol_of(fs) in ("file", "local"):
-            return cls(os.path.abspath(os.fsdecode(path).removeprefix("file://")))
+            local_path = os.fsdecode(path).removeprefix("file://")
+            return cls(os.path.abspath(local_path))
         if getattr(fs, "asynchronous", False):
-            fs = type(fs)(*fs.storage_args, **{**fs.storage_options, "asynchronous": False})
+            options = {**fs.storage_options, "asynchronous": False}
+            fs = type(fs)(*fs.storage_args, **options)
         return cls(str(path).rstrip("/"), fs)
 
     @classmethod
     def parse(cls, url: Any, storage_options: Mapping[str, Any] | None = None) -> Location:
-        if "://" not in (url := os.fsdecode(url)):
+        """Returns the location of a URL or a local path, as a user would give it."""
+        url = os.fsdecode(url)
+        if "://" not in url:
             return cls.of(os.path.expanduser(url))
         from fsspec.core import url_to_fs
 
@@ -60,21 +67,27 @@ class Location(NamedTuple):
 
     @property
     def url(self) -> str:
-        return self.path if self.fs is None or "://" in self.path else f"{_protocol_of(self.fs)}://{self.path}"
+        """The path with its protocol. A local path has none."""
+        if self.fs is None or "://" in self.path:
+            return self.path
+        return f"{_protocol_of(self.fs)}://{self.path}"
 
     @property
     def is_in_object_store(self) -> bool:
         return self.fs is not None and _protocol_of(self.fs) in _OBJECT_STORES
 
     def join(self, name: str | None) -> Location:
-        return Location(posixpath.join(self.path, name), self.fs) if (name := (name or "").strip("/")) else self
+        name = (name or "").strip("/")
+        if not name:
+            return self
+        return Location(posixpath.join(self.path, name), self.fs)
 
     def split(self) -> tuple[Location, str]:
         parent, name = posixpath.split(self.path)
         return Location(parent, self.fs), name
 
     def stamp(self) -> Stamp | None:
-        """None unless this is a regular file."""
+        """Returns the present stamp, or None unless this is a regular file."""
         try:
             if self.fs is None:
                 return _local_stamp(os.stat(self.path))
@@ -84,25 +97,28 @@ class Location(NamedTuple):
             return None
 
     def modification_time(self) -> float | None:
-        """None if the file is missing, or its file system has no times."""
+        """Returns None if the file is missing, or if its file system has no times."""
         try:
-            return os.path.getmtime(self.path) if self.fs is None else float(self.fs.modified(self.path).timestamp())
+            if self.fs is None:
+                return os.path.getmtime(self.path)
+            return float(self.fs.modified(self.path).timestamp())
         except (FileNotFoundError, NotImplementedError):
             return None
 
     def walk(self) -> Iterator[tuple[str, Stamp]]:
-        """The relative names and the stamps of all files below this folder."""
+        """Yields the relative name and the stamp of each file below this folder."""
         if self.fs is None:
             yield from _walk_local(self.path, "")
             return
         self.fs.invalidate_cache()
+        prefix = f"{self.path}/"
         with contextlib.suppress(FileNotFoundError):
             for path, info in self.fs.find(self.path, detail=True).items():
-                if path.startswith(f"{self.path}/") and (stamp := _remote_stamp(info)):
-                    yield path[len(self.path) + 1 :], stamp
+                if path.startswith(prefix) and (stamp := _remote_stamp(info)):
+                    yield path.removeprefix(prefix), stamp
 
     def read(self) -> bytes | None:
-        """None if the file is missing."""
+        """Returns the contents, or None if the file is missing."""
         try:
             if self.fs is not None:
                 self.fs.invalidate_cache(self.path)
@@ -117,28 +133,43 @@ class Location(NamedTuple):
         if self.fs is not None:
             self.fs.pipe_file(self.path, content)
             return
-        with open(temporary := f"{self.path}.partial", "wb") as file:
+        temporary = f"{self.path}.partial"
+        with open(temporary, "wb") as file:
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
         os.replace(temporary, self.path)
 
     def remove_files(self, names: Iterable[str]) -> None:
-        """Removes those of these files in the folder that exist."""
+        """Removes these files from this folder, if they exist, and the local subfolders that become empty."""
         for name in names:
             with contextlib.suppress(FileNotFoundError):
-                (os.remove if self.fs is None else self.fs.rm_file)(self.join(name).path)
-            # An empty folder would look like a partition or a group.
-            with contextlib.suppress(OSError):
-                while self.fs is None and (name := posixpath.dirname(name)):
-                    os.rmdir(self.join(name).path)
+                self.join(name)._remove()
+            if self.fs is None:
+                self._remove_empty_parents(name)
+
+    def _remove(self) -> None:
+        if self.fs is None:
+            os.remove(self.path)
+        else:
+            self.fs.rm_file(self.path)
+
+    def _remove_empty_parents(self, name: str) -> None:
+        """An empty folder would look like a partition of Parquet, or a group of Zarr."""
+        parent = posixpath.dirname(name)
+        # `rmdir` fails at the first folder that is not empty.
+        with contextlib.suppress(OSError):
+            while parent:
+                os.rmdir(self.join(parent).path)
+                parent = posixpath.dirname(parent)
 
     def open(self, mode: str) -> IO[bytes]:
-        file: IO[bytes] = (open if self.fs is None else self.fs.open)(self.path, mode)
+        open_file = open if self.fs is None else self.fs.open
+        file: IO[bytes] = open_file(self.path, mode)
         return file
 
     def move_to(self, destination: Location) -> None:
-        """Only between local paths does the file keep its stamp for sure."""
+        """Moves this file. Its stamp may change, unless both paths are local."""
         if self.fs is None and destination.fs is None:
             move_file(self.path, destination.path)
             return
@@ -146,11 +177,12 @@ class Location(NamedTuple):
             self.fs.cp_file(self.path, destination.path)
         else:
             self._copy_to(destination)
-        (os.remove if self.fs is None else self.fs.rm_file)(self.path)
+        self._remove()
 
     def _copy_to(self, destination: Location) -> None:
-        """A kill must not leave a part of the file under its name. An object appears only when it is complete."""
+        """Copies this file atomically, so that a kill leaves no part of it under the destination's name."""
         if destination.fs is not None:
+            # An object appears only when it is complete.
             with self.open("rb") as source, destination.open("wb") as copy:
                 shutil.copyfileobj(source, copy)
             return
@@ -161,18 +193,20 @@ class Location(NamedTuple):
         os.replace(temporary, destination.path)
 
     def sync_and_stamp(self, names: Iterable[str]) -> dict[str, Stamp | None]:
-        """The stamps of files in this folder, once their contents would survive a crash of the machine.
+        """Returns the stamps of files in this folder, once their contents would survive a crash of the machine.
 
         Folders are not synced: a lost entry only makes the stamp differ.
         """
         stamps = {name: self.join(name).stamp() for name in names}
-        for name in filter(stamps.get, stamps) if self.fs is None else ():
-            sync_file(self.join(name).path)
+        if self.fs is None:
+            for name, stamp in stamps.items():
+                if stamp is not None:
+                    sync_file(self.join(name).path)
         return stamps
 
 
 class StampCache:
-    """The stamps of one moment. It lists a folder of an object store instead of asking for many of its files."""
+    """Looks up each stamp only once. It lists a folder of an object store instead of asking for many of its files."""
 
     def __init__(self) -> None:
         self._stamps: dict[tuple[str, str], Stamp | None] = {}
@@ -181,7 +215,9 @@ class StampCache:
 
     def stamp(self, folder: Location, name: str) -> Stamp | None:
         url = folder.url
-        if url in self._listings or (folder.is_in_object_store and self._lookups[url] >= _LOOKUPS_BEFORE_LISTING):
+        if url in self._listings:
+            return self._listings[url].get(name)
+        if folder.is_in_object_store and self._lookups[url] >= _LOOKUPS_BEFORE_LISTING:
             return self.listing(folder).get(name)
         if (url, name) not in self._stamps:
             self._lookups[url] += 1
@@ -195,23 +231,28 @@ class StampCache:
 
 
 class _Submission(threading.local):
-    """What is valid while one thread prepares one submission."""
+    """The caches that are valid while one thread prepares one submission."""
 
     def __init__(self) -> None:
         self.stamps = StampCache()
         self.values: dict[Any, Any] = {}
+        """The cache of `read_rules.once_per_submission`."""
 
 
 submission: Final = _Submission()
 
 
 def begin_submission() -> None:
-    """Forgets the stamps of the previous one."""
-    submission.stamps, submission.values = StampCache(), {}
+    """Clears the caches of this thread's previous submission."""
+    submission.stamps = StampCache()
+    submission.values = {}
 
 
 def visible_name(name: str) -> str:
-    """The name of a file that Starling 0.2 has hidden. Other names are returned unchanged."""
+    """Returns the original name of a file that Starling 0.2 has hidden as `.NAME.starling-hidden`.
+
+    Other names are returned unchanged.
+    """
     if not name.endswith(_HIDDEN_SUFFIX):
         return name
     folder, base = posixpath.split(name)
@@ -229,9 +270,11 @@ def _local_stamp(status: os.stat_result) -> Stamp | None:
 def _remote_stamp(info: Mapping[str, Any]) -> Stamp | None:
     if info["type"] != "file":
         return None
-    if (version := next(filter(None, map(info.get, _VERSION_FIELDS)), None)) is None:
-        raise NoStampError("a file has neither an ETag nor a modification time")
-    return info["size"], str(version).strip('"')
+    for field in _VERSION_FIELDS:
+        if version := info.get(field):
+            # An ETag may come with or without quotes.
+            return info["size"], str(version).strip('"')
+    raise NoStampError("a file has neither an ETag nor a modification time")
 
 
 def _walk_local(folder: str, prefix: str) -> Iterator[tuple[str, Stamp]]:

@@ -1,4 +1,8 @@
-"""Stops a run that takes a half-done data set for a finished one, and lists those that it does not write again."""
+"""`OmittedCalls`: finds the calls of writers that an earlier run has made, and that this run leaves out.
+
+A script that skips a call because its output exists may take a half-done data set for a finished one. The run is
+stopped as soon as that shows. Finished data sets that it does not write again are only listed.
+"""
 
 from __future__ import annotations
 
@@ -18,114 +22,177 @@ if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
 
 IS_LAZY: Final = "has a call that returns before its tasks run"
+"""The flag of a target that is written with `compute=False`."""
 _FOLLOWS_PROBE: Final = "is written right after the script has tested for it, and after {} tasks"
+"""The flag of a target whose write may depend on a test such as `if not os.path.exists(...)`."""
 
 
 class OmittedCalls:
     def __init__(self, job: JournalRun, targets: WriteTargets) -> None:
-        self._job, self._targets = job, targets
-        urls = set()
-        for url in target_notes.find(target_notes.WRITTEN, job.contents.notes.values()):
-            moved = (run.relocation.present_path(url) for run in job.contents.runs.values())
-            urls.add(next((path for path in moved if path != url), url))
-        self._earlier = [WriteTarget(job, Location(url)) for url in sorted(urls)]
+        self._job = job
+        self._targets = targets
+        recorded_urls = target_notes.find(target_notes.WRITTEN, job.contents.notes.values())
+        urls = {_relocate(job, url) for url in recorded_urls}
+        self._earlier_targets = [WriteTarget(job, Location(url)) for url in sorted(urls)]
         self.protocols = {url.partition("://")[0] for url in urls if "://" in url}
-        """Those of the remote targets of earlier runs."""
+        """The protocols of the remote targets of earlier runs."""
         self._half_done: list[WriteTarget] = []
+        """The targets that were half done when this run began."""
         self._has_new_target = False
-        self._seen: set[str] = set()
+        self._read_by_script: set[str] = set()
+        """The URLs of the half-done targets in which the script has looked at a file."""
         self.written_folders: set[str] = set()
-        """Those to which the tasks of this run write."""
+        """The URLs of the folders to which the tasks of this run write."""
 
     def begin(self) -> None:
-        for target in self._earlier:
-            # A remote target must wait for the credentials of its call.
-            if "://" not in target.url and not target.may_be_of_original:
+        for target in self._earlier_targets:
+            # A remote target is recovered when its writer is called, since only the call has the credentials.
+            if not target.is_remote and not target.may_be_of_original:
                 target.leftovers.recover()
             if not self._job.options.resume_anyway and (target.has_unfinished_call or self._lacks_files(target)):
                 self._half_done.append(target)
-        if any("://" in target.url for target in self._half_done):
+        if any(target.is_remote for target in self._half_done):
             read_hooks.install()
 
     def _lacks_files(self, target: WriteTarget) -> bool:
         """True if the tasks of a call with `compute=False` have not written all files of a local target."""
-        if IS_LAZY not in target.flags or "://" in target.url:
+        if IS_LAZY not in target.flags or target.is_remote:
             return False
-        present = {name for name, _ in target.location.walk()}
-        # Zarr leaves out empty chunks.
-        arrays = (it for it in self._job.contents.known_writes() if "array" in it)
-        present.update(f"{it['array']}/{name}".removeprefix(f"{target.url}/") for it in arrays for name in it["files"])
-        return not (target.earlier_files <= present and _file_names(target) <= set(map(posixpath.basename, present)))
+        written = {name for name, _ in target.location.walk()}
+        # Zarr writes no file for an empty chunk, but the record of its task has the name.
+        for write in self._job.contents.known_writes():
+            if "array" in write:
+                for name in write["files"]:
+                    chunk_url = f"{write['array']}/{name}"
+                    written.add(chunk_url.removeprefix(f"{target.url}/"))
+        if not target.earlier_files <= written:
+            return True
+        written_base_names = {posixpath.basename(name) for name in written}
+        return not _parquet_base_names(target) <= written_base_names
 
-    def _current(self, targets: list[WriteTarget]) -> Iterator[WriteTarget]:
-        """Those that still have what the earlier runs have written, in their present state."""
-        for target in (self._targets.get(it.url, it) for it in targets):
-            if not (target.is_recreated or target.is_truncated) and (
-                "://" in target.url or os.path.lexists(target.url)
-            ):
+    def _find_remaining(self, earlier_targets: list[WriteTarget]) -> Iterator[WriteTarget]:
+        """Yields the targets that still have what earlier runs have written."""
+        for earlier in earlier_targets:
+            # If this run has opened the target, that object has its present state.
+            target = self._targets.get(earlier.url, earlier)
+            if target.is_recreated or target.is_truncated:
+                continue
+            if target.is_remote or os.path.lexists(target.url):
                 yield target
 
     def _find_unfinished(self) -> Iterator[WriteTarget]:
-        return (it for it in self._current(self._half_done) if it.has_unfinished_call or self._omits_lazy_call(it))
+        """Yields the half-done targets whose interrupted call this run has not repeated so far."""
+        for target in self._find_remaining(self._half_done):
+            if target.has_unfinished_call or self._omits_lazy_call(target):
+                yield target
 
     def _omits_lazy_call(self, target: WriteTarget) -> bool:
-        is_written = any(f"{it}/".startswith(f"{target.url}/") for it in self.written_folders)
+        is_written = any(f"{folder}/".startswith(f"{target.url}/") for folder in self.written_folders)
         return IS_LAZY in target.flags and not (target.call_count or target.pending_call or is_written)
 
     def note_script_read(self, path: str) -> None:
-        self._seen.update(target.url for target in self._half_done if path.startswith(f"{target.url}/"))
+        for target in self._half_done:
+            if path.startswith(f"{target.url}/"):
+                self._read_by_script.add(target.url)
 
     def check_call(self, target: WriteTarget) -> None:
-        """A script that has looked for a half-done output, and goes on to a new one, has taken it for finished."""
-        if not target.earlier_calls:
-            _refuse([it.url for it in self._find_unfinished() if self._job.script.has_looked_for(it.url)])
-            self._has_new_target = True
-            if self._job.script.count_tasks_before_probe(target.url) == self._job.summary.tasks:
-                target.set_flags(_FOLLOWS_PROBE.format(self._job.summary.tasks))
+        """Called when a writer opens a target.
+
+        A script that has looked for a half-done output, and goes on to a new one, has taken the first for finished.
+        """
+        if target.earlier_calls:
+            return
+        script = self._job.script
+        looked_for = [other.url for other in self._find_unfinished() if script.has_looked_for(other.url)]
+        _refuse_half_done(looked_for)
+        self._has_new_target = True
+        if script.count_tasks_before_probe(target.url) == self._job.summary.tasks:
+            target.set_flags(_FOLLOWS_PROBE.format(self._job.summary.tasks))
 
     def check_tasks(self) -> None:
-        """Called before tasks run. In the first run, the write came right after the script's test for its target."""
+        """Called before tasks run.
+
+        If the first run called the writer right after it had tested for the target, and this run submits other tasks
+        after the same test, it has skipped the call. That does not follow if the script has been edited.
+        """
         if self._job.is_edited:
             return
         for target in self._find_unfinished():
-            flag = _FOLLOWS_PROBE.format(self._job.script.count_tasks_before_probe(target.url))
-            if flag in target.flags and not (target.call_count or target.is_in_call):
-                _refuse([target.url])
+            task_count = self._job.script.count_tasks_before_probe(target.url)
+            follows_probe = _FOLLOWS_PROBE.format(task_count) in target.flags
+            if follows_probe and not (target.call_count or target.is_in_call):
+                _refuse_half_done([target.url])
 
     def check_reads(self, urls: Collection[str]) -> None:
-        """Takes the files that this run reads. An unbroken run would not find those of a call that it has not made."""
-        for target in (it for it in self._find_unfinished() if not it.call_count and not it.pending_call):
-            prefix, names = f"{target.url}/", _file_names(target)
-            read = (url.removeprefix(prefix) for url in urls if url.startswith(prefix))
-            older = set(target.earlier_calls[0].details.get("base", ())) if target.earlier_calls else set()
-            if any(it in target.earlier_files or (posixpath.basename(it) in names and it not in older) for it in read):
-                _refuse([target.url])
+        """Stops a run that reads the files of a call that it has not made. An uninterrupted run would not find them."""
+        for target in self._find_unfinished():
+            if not target.call_count and not target.pending_call and _has_file_of_earlier_call(urls, target):
+                _refuse_half_done([target.url])
 
     def check_finish(self) -> None:
-        """Only the end shows that a script which has seen a half-done output does not complete it."""
+        """Called at the end of the run. Only then is it clear that the script does not complete a half-done output."""
         unfinished = [target.url for target in self._find_unfinished()]
-        # Otherwise the script wants other outputs now, as in a folder that is named after the time.
+        # With a new target, the script wants other outputs now, as in a folder that is named after the time.
         if not self._has_new_target:
-            _refuse([url for url in unfinished if url in self._seen or self._job.script.has_probed(url)])
+            seen = [url for url in unfinished if url in self._read_by_script or self._job.script.has_probed(url)]
+            _refuse_half_done(seen)
         if unfinished:
             warn(f"an earlier run has left a write to {enumerate_files(unfinished)} half done: remove or repeat it")
-        omitted = {target.url for target in self._current(self._earlier) if target.remaining_calls}
+        omitted = {target.url for target in self._find_remaining(self._earlier_targets) if target.remaining_calls}
         self._job.unused_outputs |= omitted.difference(unfinished)
-        # Without the call, the credentials for a listing are unknown.
-        if remote := [it.url for it in self._current(self._earlier) if "://" in it.url and self._omits_lazy_call(it)]:
-            self._job.unused_outputs.difference_update(remote)
+        self._warn_of_remote_lazy_calls()
+
+    def _warn_of_remote_lazy_calls(self) -> None:
+        """Nothing shows whether these targets are complete, since a listing needs the credentials of their calls."""
+        urls = []
+        for target in self._find_remaining(self._earlier_targets):
+            if target.is_remote and self._omits_lazy_call(target):
+                urls.append(target.url)
+        if urls:
+            self._job.unused_outputs.difference_update(urls)
             warn(
-                f"an earlier run has begun a write to {enumerate_files(remote)} with compute=False, and this run has "
+                f"an earlier run has begun a write to {enumerate_files(urls)} with compute=False, and this run has "
                 "not repeated it: check that it is complete"
             )
 
 
-def _file_names(target: WriteTarget) -> set[str]:
-    """Those of the calls of `to_parquet`, without the folders of partitions."""
-    return {posixpath.basename(name) for call in target.earlier_calls for name in call.details.get("names", ())}
+def _relocate(job: JournalRun, url: str) -> str:
+    """Returns where a target of an earlier run is now, after any move of the project."""
+    for run in job.contents.runs.values():
+        present = run.relocation.present_path(url)
+        if present != url:
+            return present
+    return url
 
 
-def _refuse(urls: list[str]) -> None:
+def _has_file_of_earlier_call(urls: Collection[str], target: WriteTarget) -> bool:
+    prefix = f"{target.url}/"
+    parquet_names = _parquet_base_names(target)
+    older_than_job = set()
+    if target.earlier_calls:
+        older_than_job = set(target.earlier_calls[0].details.get("base", ()))
+    for url in urls:
+        if not url.startswith(prefix):
+            continue
+        name = url.removeprefix(prefix)
+        if name in target.earlier_files:
+            return True
+        if posixpath.basename(name) in parquet_names and name not in older_than_job:
+            return True
+    return False
+
+
+def _parquet_base_names(target: WriteTarget) -> set[str]:
+    """Returns the names of the files that the recorded calls of `to_parquet` write, without their folders."""
+    base_names = set()
+    for call in target.earlier_calls:
+        for name in call.details.get("names", ()):
+            base_names.add(posixpath.basename(name))
+    return base_names
+
+
+def _refuse_half_done(urls: list[str]) -> None:
+    """Raises `ResumeError` unless the list is empty."""
     if urls:
         raise ResumeError(
             f"an earlier run has left a write to {enumerate_files(urls)} half done, and this run has not repeated it: "

@@ -1,4 +1,7 @@
-"""What the tasks of known writers write. Workers stamp these files, and the client of a later run checks them."""
+"""The outputs of the tasks of known writers. Workers stamp these files, and the client of a later run checks them.
+
+The objects are pickled with save requests, so other releases rely on the names of the classes and their attributes.
+"""
 
 from __future__ import annotations
 
@@ -11,19 +14,24 @@ from starling._resume.dask_io.location import Location, submission
 
 
 class Files:
-    """Files whose names are known in advance. It implements `save_requests.Outputs`, and so do its subclasses."""
+    """Files whose names are known in advance. `save_requests.Outputs` describes the methods."""
 
     syncs_start = True
-    """Whether the record that a file was begun is synced. Only that tells it from another job's of the same name."""
+    """True if the record that a file is begun must be synced before the write. After a crash, only that record tells
+    the file from another job's file of the same name."""
     are_new = False
     """True if the task must not write over a file of another job, which has appended to the data set meanwhile."""
 
     def __init__(self, folder: Location, names: Sequence[str], is_verifiable: bool = True) -> None:
-        self.folder, self.names, self.is_verifiable = folder, list(names), is_verifiable
+        self.folder = folder
+        self.names = list(names)
+        self.is_verifiable = is_verifiable
 
     @property
     def name(self) -> str:
-        return self.folder.join(next(iter(self.names), None)).url
+        if not self.names:
+            return self.folder.url
+        return self.folder.join(self.names[0]).url
 
     @property
     def folder_url(self) -> str:
@@ -32,26 +40,38 @@ class Files:
     def before(self) -> Any:
         return None
 
-    def after(self, state: Any) -> Any:
-        stamps = self.folder.sync_and_stamp(self.names) if self.is_verifiable else None
-        # A missing file was written somewhere else, as by a worker with another working directory.
-        return {"files": stamps, "url": self.folder.url} if stamps is not None and all(stamps.values()) else None
+    def after(self, state: Any) -> dict[str, Any] | None:
+        if not self.is_verifiable:
+            return None
+        stamps = self.folder.sync_and_stamp(self.names)
+        if not all(stamps.values()):
+            # A missing file was written somewhere else, as by a worker with another working directory.
+            return None
+        return {"files": stamps, "url": self.folder.url}
 
     def is_intact(self, stamps: Any, set_aside: Mapping[str, Any]) -> bool:
         for name, saved in stamps["files"].items():
             found = submission.stamps.stamp(self.folder, name)
             if found is None and set_aside:
                 found = set_aside.get(self.folder.join(name).url)
-            if found != (saved and tuple(saved)):
+            # JSON has turned the tuple into a list.
+            expected = tuple(saved) if saved else None
+            if found != expected:
                 return False
         return True
 
 
 class NumberedFiles(Files):
-    """One remote file of a writer that never deletes, such as `to_csv`. Fewer partitions leave some behind."""
+    """One remote file of a writer that never deletes, such as `to_csv`.
 
-    def after(self, state: Any) -> Any:
-        return (stamps := super().after(state)) and {**stamps, "folder": dataset_id(self.folder)}
+    A run with fewer partitions leaves some of the files behind. The id of the folder lets it list them.
+    """
+
+    def after(self, state: Any) -> dict[str, Any] | None:
+        record = super().after(state)
+        if record is None:
+            return None
+        return {**record, "folder": dataset_id(self.folder)}
 
 
 class ZarrChunks(Files):
@@ -60,33 +80,41 @@ class ZarrChunks(Files):
     A write to part of a chunk is not verifiable, since the chunk's stamp also depends on other writes.
     """
 
-    def after(self, state: Any) -> Any:
-        return (
-            {"files": self.folder.sync_and_stamp(self.names), "array": self.folder.url} if self.is_verifiable else None
-        )
+    def after(self, state: Any) -> dict[str, Any] | None:
+        if not self.is_verifiable:
+            return None
+        return {"files": self.folder.sync_and_stamp(self.names), "array": self.folder.url}
 
 
 class PartitionedFiles(Files):
-    """The files of one task of `to_parquet(partition_on=...)`. Their folders depend on the data, so `names` is empty
-    until they have been found intact."""
+    """The files of one task of `to_parquet(partition_on=...)`.
+
+    Their folders depend on the data. So in the client, `names` is empty until `is_intact` has found the files.
+    """
 
     manifest_folder: str | None = None
     """The hidden folder of the dataset in which the task lists its files before it writes them."""
 
-    def before(self) -> Any:
+    def before(self) -> list[list[str]]:
+        """Returns the list to which each partitioned write of the task adds its paths."""
         partitioned_writes.install()
         writes: list[list[str]] = []
         partitioned_writes.observed_writes.set(writes)
         return writes
 
-    def after(self, state: Any) -> Any:
+    def after(self, state: list[list[str]]) -> dict[str, Any] | None:
         partitioned_writes.observed_writes.set(None)
+        paths = []
+        for paths_of_write in state:
+            paths += [Location.of(path, self.folder.fs).path for path in paths_of_write]
         prefix = f"{self.folder.path}/"
-        paths = [Location.of(path, self.folder.fs).path for paths in state for path in paths]
         self.names = [path.removeprefix(prefix) for path in paths]
         if len(state) != 1 or not all(path.startswith(prefix) for path in paths):
             return None
-        return (stamps := super().after(None)) and {**stamps, "dataset": dataset_id(self.folder)}
+        record = super().after(None)
+        if record is None:
+            return None
+        return {**record, "dataset": dataset_id(self.folder)}
 
     def is_intact(self, stamps: Any, set_aside: Mapping[str, Any]) -> bool:
         is_intact = super().is_intact(stamps, set_aside)
@@ -95,8 +123,10 @@ class PartitionedFiles(Files):
 
 
 NO_RECORD: Final = Files(Location("/"), (), is_verifiable=False)
-"""For a cheap last step, such as the write of a metadata file, that runs in each run."""
+"""The outputs of a cheap last step, such as the write of a metadata file. Nothing is recorded, so it always runs."""
 
 
 def dataset_id(folder: Location) -> str:
-    return hashlib.sha256(folder.url.encode(errors="surrogatepass")).hexdigest()[:16]
+    """Returns the short hash by which the records of tasks name a folder."""
+    url = folder.url.encode(errors="surrogatepass")
+    return hashlib.sha256(url).hexdigest()[:16]

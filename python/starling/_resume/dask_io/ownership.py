@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from starling._resume.dask_io.location import Location, Stamp
 from starling._resume.dask_io.write_log import encode_stamp, stamps_in
 from starling._resume.effects.effect import Status
+from starling._resume.journal.executions import Snapshot
 from starling._resume.journal.runs import CLOCK_SKEW_SECONDS, GRACE_SECONDS, RunInfo
 from starling._resume.observing.stamps import MISSING
 
@@ -23,15 +24,19 @@ class _InterruptedWrite(NamedTuple):
     run: RunInfo
     began: float
 
+    def may_have_written_at(self, time: float) -> bool:
+        return self.began - CLOCK_SKEW_SECONDS <= time and self.run.was_alive_at(time)
+
 
 class Ownership:
     def __init__(self, job: JournalRun) -> None:
         self._job = job
         self._stamps: dict[str, dict[str, int]] = collections.defaultdict(dict)
-        """The recorded stamps of each file, with their runs."""
+        """For the URL of each file, its recorded stamps and the number of the run that has recorded each."""
         self._interrupted: dict[str, list[_InterruptedWrite]] = collections.defaultdict(list)
+        """For the URL of each file in the write log, the writes that have begun since its last recorded stamp."""
         self._unobserved_runs: set[int] = set()
-        """Those whose writers could not record their files: of Starling 0.2, or with Zarr in native code."""
+        """The runs whose writers could not record their files: those of Starling 0.2, or with Zarr in native code."""
         for number, run in job.contents.runs.items():
             if run.is_of_release_0_2 or job.read_note(_UNOBSERVED_NOTE.format(number)) is not None:
                 self._unobserved_runs.add(number)
@@ -40,7 +45,7 @@ class Ownership:
 
     def _read_write_log(self) -> None:
         contents = self._job.contents
-        for run, snapshot in sorted(contents.dataset_files, key=lambda each: (each[0], each[1].time)):
+        for run, snapshot in sorted(contents.dataset_files, key=_run_and_time):
             interrupted = self._interrupted[snapshot.path]
             if not snapshot.is_final:
                 interrupted.append(_InterruptedWrite(contents.runs[run], snapshot.time))
@@ -55,17 +60,21 @@ class Ownership:
         for execution in self._job.contents.executions.values():
             for url, stamp in stamps_in(execution.writes).items():
                 if url not in self._interrupted:
+                    # A task has written this file, but the write log lacks it.
                     self._unobserved_runs.add(execution.run)
+                # Starling 0.2 has not recorded the folders of Parquet files, so those are known by their base names.
                 has_folder = url.startswith("/") or "://" in url
-                self._stamps[url if has_folder else posixpath.basename(url)][encode_stamp(stamp)] = execution.run
+                key = url if has_folder else posixpath.basename(url)
+                self._stamps[key][encode_stamp(stamp)] = execution.run
 
     def note_unobserved_writer(self) -> None:
+        """Tells later runs that the write log of this run is incomplete."""
         name = _UNOBSERVED_NOTE.format(self._job.run)
         if self._job.read_note(name) is None:
             self._job.write_note(name, b"")
 
     def add(self, url: str, stamp: Stamp | None) -> None:
-        """For a file of the job that has got another stamp on its way back from the journal."""
+        """Adds the new stamp of one of the job's files, after Starling itself has moved or changed it."""
         self._stamps[url][encode_stamp(stamp)] = self._job.run
 
     def has_written(self, file: Location) -> bool:
@@ -74,32 +83,50 @@ class Ownership:
 
     def has_finished(self, file: Location, stamp: Stamp) -> bool:
         """True if the file has a stamp that the job has recorded."""
-        if any(encode_stamp(stamp) in self._stamps.get(name, ()) for name in (file.url, posixpath.basename(file.url))):
-            return True
+        encoded = encode_stamp(stamp)
+        for key in (file.url, posixpath.basename(file.url)):
+            if encoded in self._stamps.get(key, ()):
+                return True
+        # The user's own tasks may also write to a data set. Their writes are recorded as effects.
         history = self._job.effects.files.get(file.url)
         return history is not None and Status.PRESENT in history.statuses().values()
 
     def owns(self, file: Location, stamp: Stamp, is_expected: bool = True) -> bool:
-        """Also true for a file that an interrupted task had opened, and that is no newer than its run.
+        """True if the job has finished the file, or if an interrupted task had opened it and it is no newer than the
+        run of that task.
 
-        An unobserved run has no record of that. There, `is_expected` says that it has submitted a write of the file."""
+        An unobserved run has no record of the files that it has opened. For such a run, `is_expected` says whether it
+        has submitted a write of this file.
+        """
         if self.has_finished(file, stamp):
             return True
         interrupted = self._interrupted.get(file.url, [])
-        last_recorded = max(self._stamps.get(file.url, {}).values(), default=0)
-        unobserved = [number for number in self._unobserved_runs if is_expected and number > last_recorded]
-        if not (interrupted or unobserved):
+        unobserved_runs = self._find_later_unobserved_runs(file) if is_expected else []
+        if not (interrupted or unobserved_runs):
             return False
         modified = file.modification_time()
         if modified is None:
             return False
-        if any(began - CLOCK_SKEW_SECONDS <= modified and run.was_alive_at(modified) for run, began in interrupted):
+        if any(write.may_have_written_at(modified) for write in interrupted):
             return True
-        return any(_has_appeared_during(self._job.contents.runs[number], file, modified) for number in unobserved)
+        runs = self._job.contents.runs
+        return any(_has_appeared_during(runs[number], file, modified) for number in unobserved_runs)
+
+    def _find_later_unobserved_runs(self, file: Location) -> list[int]:
+        """Returns the unobserved runs that came after the last recorded stamp of a file."""
+        run_by_stamp = self._stamps.get(file.url, {})
+        last_recorded_run = max(run_by_stamp.values(), default=0)
+        return [number for number in self._unobserved_runs if number > last_recorded_run]
+
+
+def _run_and_time(record: tuple[int, Snapshot]) -> tuple[int, float]:
+    run, snapshot = record
+    return run, snapshot.time
 
 
 def _has_appeared_during(run: RunInfo, file: Location, modified: float) -> bool:
     if modified >= run.started - CLOCK_SKEW_SECONDS or not run.is_of_release_0_2:
         return run.was_alive_at(modified)
-    # Such a run may have begun before its first recorded time. The inode tells if an old file was moved here later.
+    # A run of Starling 0.2 may have begun before its first recorded time. The inode's change time shows whether an old
+    # file was moved here after the run.
     return file.fs is not None or os.lstat(file.path).st_ctime <= run.ended + GRACE_SECONDS

@@ -3,6 +3,14 @@
 An overwrite keeps the files of earlier runs, and an append gets its earlier offset. The tasks are then skipped one by
 one, if their files are intact. The call's other files are removed before its tasks run, but only those that
 `Ownership` proves to be the job's, unless the call asks to overwrite.
+
+The `details` of each recorded call have these keys:
+
+- `names`: the names of its files, without the folders of partitions.
+- `base`: the files with those names that existed before the call.
+- `writes_metadata`: whether it writes `_metadata`.
+- `offset`, for an append: the number of its first file.
+- `metadata`, for an append: the earlier `_metadata` in Base64, unless the previous call has written that.
 """
 
 from __future__ import annotations
@@ -12,7 +20,7 @@ import contextlib
 import io
 import json
 import posixpath
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from inspect import BoundArguments
 from typing import Any, Final
 
@@ -20,36 +28,51 @@ import pyarrow.parquet as pq
 from fsspec.utils import stringify_path
 
 from starling._dask_compat.frames import ArrowDatasetEngine
-from starling._resume.dask_io.location import Location
+from starling._resume.dask_io.location import Location, Stamp
 from starling._resume.dask_io.outputs import dataset_id
 from starling._resume.dask_io.targets import WriteCall, WriteMode, WriteTarget
-from starling._resume.dask_io.tracker import earlier_manifests, remove_earlier_manifests
+from starling._resume.dask_io.tracker import list_earlier_manifests, remove_earlier_manifests
 from starling._resume.dask_io.write_rules import parquet_file_name
 from starling._resume.dask_io.writer_context import WriterContext
 from starling._resume.summary import FINISH_ANYWAY, START_OVER, enumerate_files
 from starling.errors import ResumeError
 
 _FIXED_NAMES_MAX: Final = 1000
-"""Each task carries the table of names, so a longer one is made only if `name_function` is seen to vary."""
+"""A table of names replaces `name_function`. Each task carries it, so a longer one is made only if the names vary."""
 
 
 def write_parquet(context: WriterContext, write: Callable[..., Any], call: BoundArguments) -> Any:
+    """Wraps `to_parquet`. `write` is the original function, and `call` has its arguments."""
     arguments = call.arguments
-    if arguments["overwrite"] and arguments["append"]:
+
+    def call_writer() -> Any:
+        """Passes the arguments as they are now, with any changes that were made to them."""
         return write(*call.args, **call.kwargs)
+
+    if arguments["overwrite"] and arguments["append"]:
+        # Dask refuses this combination.
+        return call_writer()
     options: tuple[Any, ...] = arguments["filesystem"], {}, {}, arguments["storage_options"]
-    fs, (path, *_), *_ = ArrowDatasetEngine.extract_filesystem(stringify_path(arguments["path"]), *options)
+    fs, paths, *_ = ArrowDatasetEngine.extract_filesystem(stringify_path(arguments["path"]), *options)
+    path, *_ = paths
     target = context.open_target(Location.of(path, fs))
-    if target.call_count == 0 and target.earlier_calls:
+    if target.is_before_first_repeat:
         _find_leftovers(context, target)
     target.is_protected = bool(arguments["append"])
-    should_compute, arguments["compute"] = arguments["compute"], False
-    begin = _overwrite if arguments["overwrite"] else _append if arguments["append"] else _add_files
+    # The call must be recorded, and its expression adjusted, before any task runs.
+    should_compute = arguments["compute"]
+    arguments["compute"] = False
     earlier = target.earlier_call
-    lazy_write = begin(context, target, lambda: write(*call.args, **call.kwargs), arguments)
-    # Otherwise the program may be skipping the calls that have finished.
-    if target.is_recreated or (earlier and earlier.has_source(target.earlier_calls[target.call_count - 1].source)):
-        target.leftovers.premature = _files_of(target, target.remaining_calls)
+    if arguments["overwrite"]:
+        lazy_write = _overwrite(context, target, call_writer, arguments)
+    elif arguments["append"]:
+        lazy_write = _append(context, target, call_writer, arguments)
+    else:
+        lazy_write = _add_files(context, target, call_writer, arguments)
+    # If this call has other data than the earlier one, the program may be skipping the calls that have finished. Their
+    # files must then stay visible.
+    if target.is_recreated or (earlier is not None and earlier.has_source(_last_call(target).source)):
+        target.leftovers.premature = _leftovers_of(target, target.remaining_calls)
     if not should_compute:
         return lazy_write
     result = lazy_write.compute(**(arguments["compute_kwargs"] or {}))
@@ -59,132 +82,221 @@ def write_parquet(context: WriterContext, write: Callable[..., Any], call: Bound
     return result
 
 
+def _last_call(target: WriteTarget) -> WriteCall:
+    """Returns the call that this run has recorded last. There must be one."""
+    return target.earlier_calls[target.call_count - 1]
+
+
 def _find_leftovers(context: WriterContext, target: WriteTarget) -> None:
-    files, ownership = dict(target.location.walk()), context.job.files.ownership
-    partitions = _earlier_partitions(context, target)
+    """Makes the files that earlier runs have written, and that are still the job's, the target's leftovers."""
+    files = dict(target.location.walk())
+    ownership = context.job.files.ownership
+    partitions = _find_earlier_partitions(context, target)
     own = {}
     for name in _named_by(files, target.earlier_calls):
+        is_in_partition = "=" in name.partition("/")[0]
         # Other jobs use the same names in other partitions.
-        is_expected = "=" not in name.partition("/")[0] or posixpath.dirname(name) in partitions
+        is_expected = not is_in_partition or posixpath.dirname(name) in partitions
         if ownership.owns(target.location.join(name), files[name], is_expected):
             own[name] = files[name]
     target.leftovers.reset(own)
 
 
 def _overwrite(context: WriterContext, target: WriteTarget, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
+    """Prepares a call with `overwrite=True`, and returns its lazy write."""
     context.job.files.refuse_replacing_input(target)
     target.leftovers.is_overwritten = True
+    call = WriteCall(WriteMode.REPLACE)
     if not target.can_keep_files:
         target.forget_remaining_calls()
         target.leftovers.reset({})
-        return _record(target, write(), WriteCall(WriteMode.REPLACE), (), ())
+        return _record_call(target, write(), call, base=(), own=())
+    # Dask would delete the whole folder. Only the files that are not the job's are deleted instead.
     arguments["overwrite"] = False
-    own = target.leftovers.stamps.keys()
-    target.location.remove_files([name for name, _ in target.location.walk() if name not in own])
-    return _record(target, write(), WriteCall(WriteMode.REPLACE), (), own - _files_of(target, target.earlier_calls[1:]))
+    leftovers = target.leftovers.stamps.keys()
+    foreign = [name for name, _ in target.location.walk() if name not in leftovers]
+    target.location.remove_files(foreign)
+    lazy_write = write()
+    own = leftovers - _leftovers_of(target, target.earlier_calls[1:])
+    return _record_call(target, lazy_write, call, base=(), own=own)
 
 
 def _append(context: WriterContext, target: WriteTarget, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
+    """Prepares a call with `append=True`, and returns its lazy write."""
     context.job.files.refuse_unknown_append(target)
-    earlier, source = target.earlier_call, None if target.is_recreated else context.fingerprint([arguments["df"]])
+    earlier = target.earlier_call
+    source = None if target.is_recreated else context.fingerprint([arguments["df"]])
     files = dict(target.location.walk())
-    leftovers = target.leftovers.stamps
-    # A leftover that is not in the listing is set aside.
-    added = {name for name in _files_of(target, target.remaining_calls) if files.get(name) in (None, leftovers[name])}
-    context.job.files.refuse_reading(target, added if target.call_count == 0 else ())
+    added = _find_added_files(target, files)
+    if target.call_count == 0:
+        context.job.files.refuse_reading(target, added)
     base = files.keys() - added
-    offset = sum(not any(part.startswith((".", "_")) for part in name.split("/")) for name in base)
     if earlier is not None and earlier.mode is WriteMode.APPEND:
-        details, has_same_base = earlier.details, earlier.details["offset"] == offset
+        has_same_base = earlier.details["offset"] == _count_data_files(base)
         is_repeated = has_same_base if target.is_recreated else earlier.has_source(source)
         if is_repeated:
             taken = _named_by(base, target.remaining_calls)
-            _check_other_writers(context, target, taken, has_same_base or not added)
+            # If the earlier call has left no file, this one can simply append to what the folder has now.
+            _check_other_writers(context, target, taken, can_keep_metadata=has_same_base or not added)
             if has_same_base or added:
-                arguments.update(append=False, write_metadata_file=details["writes_metadata"])
-                metadata = _earlier_metadata(target, earlier)
-                lazy_write = _with_parameters(write(), append=True, offset=details["offset"], fmd=metadata)
-                lazy_write = _avoid_names(context, lazy_write, taken, details["names"])
-                return _record(
-                    target, lazy_write, WriteCall(WriteMode.APPEND, source, details), base, _own_files(target)
-                )
+                lazy_write = _append_at_earlier_offset(target, earlier, write, arguments)
+                lazy_write = _avoid_names(context, lazy_write, taken, earlier.details["names"])
+                call = WriteCall(WriteMode.APPEND, source, earlier.details)
+                return _record_call(target, lazy_write, call, base, own=_leftovers_of_next_call(target))
     if added and not target.is_recreated:
         raise ResumeError(
             f"an earlier run has written to {target.url}, and this run would append other data or at another place: "
             f"remove {enumerate_files(added)}, and any `_metadata` that lists them, {START_OVER}"
         )
     target.leftovers.remove(added)
-    lazy_write = _avoid_names(context, write(), base if context.job.is_resuming else (), ())
+    lazy_write = write()
+    if context.job.is_resuming:
+        lazy_write = _avoid_names(context, lazy_write, base, ())
+    call = WriteCall(WriteMode.APPEND, source, _describe_new_append(target, lazy_write))
+    return _record_call(target, lazy_write, call, base, own=())
+
+
+def _find_added_files(target: WriteTarget, files: Mapping[str, Stamp]) -> set[str]:
+    """Returns the unchanged leftovers of the calls that this run has not reached. `files` is the folder's listing."""
+    added = set()
+    for name in _leftovers_of(target, target.remaining_calls):
+        # A leftover that is not in the listing has been set aside.
+        if name not in files or files[name] == target.leftovers.stamps[name]:
+            added.add(name)
+    return added
+
+
+def _count_data_files(names: Iterable[str]) -> int:
+    """Returns the offset that Dask would choose for an append. It ignores hidden files and metadata."""
+    count = 0
+    for name in names:
+        if not any(part.startswith((".", "_")) for part in name.split("/")):
+            count += 1
+    return count
+
+
+def _append_at_earlier_offset(
+    target: WriteTarget, earlier: WriteCall, write: Callable[[], Any], arguments: dict[str, Any]
+) -> Any:
+    """Returns the lazy write of a repeated append.
+
+    With `append=True`, Dask would take the offset and the metadata from the folder, which already has files of this
+    call. So the expression is built as a plain write, and then gets the values of the earlier run.
+    """
+    arguments.update(append=False, write_metadata_file=earlier.details["writes_metadata"])
+    metadata = _read_earlier_metadata(target, earlier)
+    return _with_parameters(write(), append=True, offset=earlier.details["offset"], fmd=metadata)
+
+
+def _describe_new_append(target: WriteTarget, lazy_write: Any) -> dict[str, Any]:
+    """Returns the details that a later run needs to repeat this append."""
     operand = lazy_write.expr.operand
-    details = {"offset": operand("offset"), "writes_metadata": bool(operand("write_metadata_file"))}
-    previous = target.earlier_calls[target.call_count - 1].details if target.call_count else {}
-    if details["writes_metadata"] and not previous.get("writes_metadata"):
-        content = operand("fmd") is not None and target.location.join("_metadata").read()
+    writes_metadata = bool(operand("write_metadata_file"))
+    details = {"offset": operand("offset"), "writes_metadata": writes_metadata}
+    previous_writes_metadata = target.call_count > 0 and _last_call(target).details.get("writes_metadata")
+    if writes_metadata and not previous_writes_metadata:
+        content = None
+        # `fmd` is the metadata that Dask has read from the folder.
+        if operand("fmd") is not None:
+            content = target.location.join("_metadata").read()
         details["metadata"] = base64.b64encode(content or b"").decode()
-    return _record(target, lazy_write, WriteCall(WriteMode.APPEND, source, details), base, ())
+    return details
 
 
 def _check_other_writers(
-    context: WriterContext, target: WriteTarget, taken: Iterable[str], has_same_base: bool
+    context: WriterContext, target: WriteTarget, taken: Iterable[str], can_keep_metadata: bool
 ) -> None:
-    """Takes the foreign files with the names of this job's. One that the job has written may still have its rows."""
-    files = map(target.location.join, taken)
-    knows_all_runs = all(run.has_all_records for run in context.job.contents.runs.values())
-    changed = [file.url for file in files if not knows_all_runs or context.job.files.ownership.has_written(file)]
-    if changed and not context.job.options.resume_anyway:
+    """Raises `ResumeError` if somebody else's changes make it unsafe to repeat an append.
+
+    `taken` has the foreign files with names that this job uses. One that the job has written may still have its rows.
+    """
+    job = context.job
+    knows_all_runs = all(run.has_all_records for run in job.contents.runs.values())
+    doubtful = []
+    for name in taken:
+        file = target.location.join(name)
+        if not knows_all_runs or job.files.ownership.has_written(file):
+            doubtful.append(file.url)
+    if doubtful and not job.options.resume_anyway:
         raise ResumeError(
-            f"an earlier run may have appended {enumerate_files(changed)}, which has no recorded stamp: rename "
+            f"an earlier run may have appended {enumerate_files(doubtful)}, which has no recorded stamp: rename "
             f"it if it has another job's rows, or else move it away, and run the program again, {FINISH_ANYWAY}"
         )
-    if not has_same_base and target.remaining_calls[0].details["writes_metadata"]:
-        own = enumerate_files(_files_of(target, target.remaining_calls))
+    if not can_keep_metadata and target.remaining_calls[0].details["writes_metadata"]:
+        own = enumerate_files(_leftovers_of(target, target.remaining_calls))
         raise ResumeError(
             f"an earlier run has appended to {target.url}, and something else has changed it since, which its "
             f"`_metadata` would lose: remove {own}, and that file if it lists them, and run the program again"
         )
 
 
-def _avoid_names(context: WriterContext, lazy_write: Any, foreign: Collection[str], earlier: Sequence[str]) -> Any:
-    """Dask numbers appended files by counting, so another job may have taken the names that this one has not written.
-    Those get the id of the job, and keep it in later runs."""
-    mark = f"-{context.job.folder.location[-8:]}"
-    taken = {name.replace(mark, "") for name in earlier if mark in name}
+def _avoid_names(
+    context: WriterContext, lazy_write: Any, foreign: Collection[str], earlier_names: Sequence[str]
+) -> Any:
+    """Returns a lazy write whose files do not have the names of the `foreign` files.
+
+    Dask numbers appended files by counting, so another job may have taken the names that this one has not written yet.
+    Such a name gets a part of the job's id before its extension, and keeps that in later runs.
+    """
+    job_suffix = f"-{context.job.folder.location[-8:]}"
+    taken = {name.replace(job_suffix, "") for name in earlier_names if job_suffix in name}
     for file in foreign:
-        taken.update(_suffixes(file))
-    if not taken or taken.isdisjoint(names := _file_names(lazy_write)):
+        taken.update(_names_within_partitions(file))
+    if not taken:
         return lazy_write
-    names = [mark.join(posixpath.splitext(name)) if name in taken else name for name in names]
-    table = dict(enumerate(names, lazy_write.expr.operand("offset")))
-    return _with_parameters(lazy_write, name_function=table.__getitem__)
+    names = _list_file_names(lazy_write)
+    if taken.isdisjoint(names):
+        return lazy_write
+    free_names = []
+    for name in names:
+        if name in taken:
+            stem, extension = posixpath.splitext(name)
+            name = stem + job_suffix + extension
+        free_names.append(name)
+    return _with_file_names(lazy_write, free_names)
 
 
-def _earlier_metadata(target: WriteTarget, earlier: WriteCall) -> Any:
-    """The `_metadata` to which an append adds. It is in the journal unless the previous call has just written it."""
+def _read_earlier_metadata(target: WriteTarget, earlier: WriteCall) -> pq.FileMetaData | None:
+    """Returns the `_metadata` to which an append adds. The journal has it, unless the previous call has written it."""
+    content = None
     if "metadata" in earlier.details:
-        content: bytes | None = base64.b64decode(earlier.details["metadata"])
-    else:
-        content = target.location.join("_metadata").read() if earlier.details["writes_metadata"] else None
+        content = base64.b64decode(earlier.details["metadata"])
+    elif earlier.details["writes_metadata"]:
+        content = target.location.join("_metadata").read()
     return pq.read_metadata(io.BytesIO(content)) if content else None
 
 
 def _add_files(context: WriterContext, target: WriteTarget, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
-    """Without `overwrite`, other jobs may write to the same folder, and the program may skip finished calls."""
-    earlier, source = target.earlier_call, None if target.is_recreated else context.fingerprint([arguments["df"]])
-    # The files of other data stay, unless the tasks write over them.
+    """Prepares a call without `overwrite` or `append`, and returns its lazy write.
+
+    Other jobs may write to the same folder, and the program may skip finished calls. So if the earlier call had other
+    data, its files stay, unless the tasks overwrite them.
+    """
+    earlier = target.earlier_call
+    source = None if target.is_recreated else context.fingerprint([arguments["df"]])
     is_repeated = target.is_recreated or (earlier is not None and earlier.has_source(source))
-    own = _own_files(target) if is_repeated else set()
-    base = dict(target.location.walk()).keys() - own - _files_of(target, target.remaining_calls[1:])
-    return _record(target, write(), WriteCall(WriteMode.UPDATE, source), base, own)
+    own = _leftovers_of_next_call(target) if is_repeated else set()
+    files = {name for name, _ in target.location.walk()}
+    base = files - own - _leftovers_of(target, target.remaining_calls[1:])
+    return _record_call(target, write(), WriteCall(WriteMode.UPDATE, source), base, own)
 
 
-def _record(target: WriteTarget, lazy_write: Any, call: WriteCall, base: Collection[str], own: Collection[str]) -> Any:
-    """Records a call whose folder had the files `base` before it, and has its files `own` from earlier runs."""
-    names, operand = _file_names(lazy_write), lazy_write.expr.operand
-    name_function, offset = operand("name_function"), operand("offset")
+def _record_call(
+    target: WriteTarget, lazy_write: Any, call: WriteCall, base: Collection[str], own: Collection[str]
+) -> Any:
+    """Records a call, removes the leftovers that it will not write again, and returns its final lazy write.
+
+    `base` has the files that were in the folder before the call, and `own` those that it has written in earlier runs.
+    """
+    names = _list_file_names(lazy_write)
+    operand = lazy_write.expr.operand
+    name_function = operand("name_function")
+    offset = operand("offset")
+    # A name may contain the time or a random number, and the tasks must use the names that are recorded.
     if name_function is not None and (len(names) <= _FIXED_NAMES_MAX or name_function(offset) != names[0]):
-        # A name may contain the time or a random number.
-        lazy_write = _with_parameters(lazy_write, name_function=dict(enumerate(names, offset)).__getitem__)
-    target.expiring |= set(reusable := _matching(own, names))
+        lazy_write = _with_file_names(lazy_write, names)
+    reusable = _matching(own, names)
+    target.expiring |= reusable
     target.leftovers.remove(set(own) - reusable)
     details = {
         **call.details,
@@ -196,63 +308,82 @@ def _record(target: WriteTarget, lazy_write: Any, call: WriteCall, base: Collect
     return lazy_write
 
 
-def _file_names(lazy_write: Any) -> list[str]:
-    """Dask's optimizer may merge partitions."""
+def _list_file_names(lazy_write: Any) -> list[str]:
     expression = lazy_write.expr
-    offset, count = expression.operand("offset"), expression.optimize(fuse=False).frame.npartitions
-    return [parquet_file_name(expression.operand("name_function"), offset + number) for number in range(count)]
+    offset = expression.operand("offset")
+    name_function = expression.operand("name_function")
+    # Dask's optimizer may merge partitions.
+    count = expression.optimize(fuse=False).frame.npartitions
+    return [parquet_file_name(name_function, offset + number) for number in range(count)]
+
+
+def _with_file_names(lazy_write: Any, names: Sequence[str]) -> Any:
+    offset = lazy_write.expr.operand("offset")
+    name_by_number = dict(enumerate(names, offset))
+    return _with_parameters(lazy_write, name_function=name_by_number.__getitem__)
 
 
 def _with_parameters(lazy_write: Any, **parameters: Any) -> Any:
+    """Returns a collection like `lazy_write`, whose expression has other values for these parameters."""
     return type(lazy_write)(lazy_write.expr.substitute_parameters(parameters))
 
 
-def _own_files(target: WriteTarget) -> set[str]:
-    """The leftovers of the next call's counterpart."""
+def _leftovers_of_next_call(target: WriteTarget) -> set[str]:
+    """Returns the leftovers of `target.earlier_call` that no later call has written too."""
     calls = target.remaining_calls
-    return _files_of(target, calls[:1]) - _files_of(target, calls[1:])
+    return _leftovers_of(target, calls[:1]) - _leftovers_of(target, calls[1:])
 
 
-def _files_of(target: WriteTarget, calls: Sequence[WriteCall]) -> set[str]:
-    """The leftovers of these calls."""
+def _leftovers_of(target: WriteTarget, calls: Sequence[WriteCall]) -> set[str]:
     return _named_by(target.leftovers.stamps, calls)
 
 
 def _named_by(files: Iterable[str], calls: Sequence[WriteCall]) -> set[str]:
-    """The files that have the names of these calls, and did not exist before them."""
+    """Returns the files whose names these calls use, and that did not exist before the first call that uses them."""
     if not calls:
         return set()
-    first_call: dict[str, int] = {}
-    for number, call in reversed(list(enumerate(calls))):
-        first_call.update(dict.fromkeys(call.details.get("names", ()), number))
-    bases = [set(call.details.get("base", ())) for call in calls]
+    base_by_name: dict[str, set[str]] = {}
+    for call in calls:
+        base = set(call.details.get("base", ()))
+        for name in call.details.get("names", ()):
+            base_by_name.setdefault(name, base)
     found = set()
     for file in files:
-        if any(name in first_call and file not in bases[first_call[name]] for name in _suffixes(file)):
-            found.add(file)
+        for name in _names_within_partitions(file):
+            if name in base_by_name and file not in base_by_name[name]:
+                found.add(file)
+                break
     return found
 
 
 def _matching(files: Iterable[str], names: Iterable[str]) -> set[str]:
-    """The files that have one of these names, in any partition."""
+    """Returns the files that have one of these names, in any partition."""
     wanted = set(names)
-    return {file for file in files if not wanted.isdisjoint(_suffixes(file))}
+    return {file for file in files if not wanted.isdisjoint(_names_within_partitions(file))}
 
 
-def _suffixes(file: str) -> Iterable[str]:
-    """The name of a file, and its name within each of the partitions that contain it."""
+def _names_within_partitions(file: str) -> Iterator[str]:
+    """For `a=1/b=2/part.0.parquet`, yields that name, `b=2/part.0.parquet` and `part.0.parquet`."""
     yield file
-    while "=" in (parts := file.partition("/"))[0] and (file := parts[2]):
-        yield file
+    folder, _, rest = file.partition("/")
+    while "=" in folder and rest:
+        yield rest
+        folder, _, rest = rest.partition("/")
 
 
-def _earlier_partitions(context: WriterContext, target: WriteTarget) -> set[str]:
-    """The folders to which earlier runs have written: by the records of finished tasks, and the manifests of others."""
-    writes = context.job.contents.known_writes()
+def _find_earlier_partitions(context: WriterContext, target: WriteTarget) -> set[str]:
+    """Returns the folders to which earlier runs have written.
+
+    The records of finished tasks have their files, and so do the manifests of unfinished tasks.
+    """
     dataset = dataset_id(target.location)
-    files = [name for it in writes if it.get("dataset") == dataset for name in it["files"]]
-    for name in earlier_manifests(target):
+    files: list[str] = []
+    for write in context.job.contents.known_writes():
+        if write.get("dataset") == dataset:
+            files.extend(write["files"])
+    for name in list_earlier_manifests(target):
         # A task that has not completed its manifest has written nothing.
         with contextlib.suppress(ValueError):
-            files += json.loads(target.location.join(name).read() or b"")
-    return set(map(posixpath.dirname, files))
+            manifest = target.location.join(name).read()
+            files += json.loads(manifest or b"")
+    return {posixpath.dirname(file) for file in files}

@@ -20,17 +20,22 @@ from starling._resume.dask_io.location import Location
 from starling._resume.observing.callers import is_users_module
 
 _UNOBSERVED_READERS: Final = ("tensorstore", "zarrs", "osgeo", "obstore")
+"""These packages read in native code and have no hooks, so their import counts as a read of every target."""
 _PATCHES: Final = SCRIPT_READS | SCRIPT_QUERIES
-_OWN_MODULES: Final = tuple(
-    f"starling._resume.{name}" for name in ("dask_io.location", "dask_io.leftovers", "journal.folder")
+_OWN_MODULES: Final = (
+    "starling._resume.dask_io.location",
+    "starling._resume.dask_io.leftovers",
+    "starling._resume.journal.folder",
 )
+"""The modules through which the journal itself uses fsspec. Their calls are not reads of the script."""
 
 
 class ReadListener(Protocol):
     def prepare_hooked_read(self, path: str, is_tree: bool) -> None:
-        """Takes a path without its protocol."""
+        """Called before a read of `path`, which has no protocol. With `is_tree`, all files below it may be read."""
 
-    def prepare_unknown_reads(self) -> None: ...
+    def prepare_unknown_reads(self) -> None:
+        """Called before code runs that may read any file."""
 
 
 clients: Final[list[ReadListener]] = []
@@ -53,6 +58,8 @@ def install() -> None:
 
 
 def may_miss_reads(folder: Location) -> bool:
+    """True if the script could read this folder without passing through a hook."""
+    # Only an asynchronous file system passes through fsspec's `sync`, and boto3 does not use fsspec at all.
     if folder.fs is not None and (not folder.fs.async_impl or "boto3" in sys.modules):
         return True
     if "duckdb" in sys.modules and _holds_duckdb_function():
@@ -70,24 +77,28 @@ def _report_skipped_patches(_module: types.ModuleType) -> None:
 
 
 def _holds_duckdb_function() -> bool:
-    """After `from duckdb import sql`, the script has the function without its wrapper."""
-    for name in filter(is_users_module, list(sys.modules)):
+    """True if the user's code has a function of DuckDB without its wrapper, as after `from duckdb import sql`."""
+    for name in list(sys.modules):
+        if not is_users_module(name):
+            continue
         for value in list(variables_of(sys.modules[name]).values()):
             if type(value) is types.BuiltinFunctionType and "duckdb" in str(value.__module__):
                 return True
     return False
 
 
-def _report(source: object, is_tree: bool) -> None:
-    paths = source if isinstance(source, (list, tuple)) else [source]
-    for path in paths:
-        if isinstance(path, (str, os.PathLike)) and path:
+def _report_read(source: object, is_tree: bool) -> None:
+    """Reports a path or URL, or a list of them. Any other value is ignored."""
+    urls = source if isinstance(source, (list, tuple)) else [source]
+    for url in urls:
+        if isinstance(url, (str, os.PathLike)) and url:
             for client in list(clients):
-                client.prepare_hooked_read(os.fsdecode(path).rpartition("://")[2], is_tree)
+                _, _, path = os.fsdecode(url).rpartition("://")
+                client.prepare_hooked_read(path, is_tree)
 
 
 def _report_source(source: object = None, *_: object) -> None:
-    _report(source, is_tree=True)
+    _report_read(source, is_tree=True)
 
 
 def _report_unknown(*_: object) -> None:
@@ -96,7 +107,7 @@ def _report_unknown(*_: object) -> None:
 
 
 def _call_before(key: str, hook: Callable[..., None]) -> None:
-    """The hook gets the arguments of each call of the patch's target."""
+    """Applies the patch `key`, so that `hook` is called first. It gets all arguments by position."""
     module, _, member = _PATCHES[key].target.partition(":")
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -107,7 +118,7 @@ def _call_before(key: str, hook: Callable[..., None]) -> None:
             return function(*args, **kwargs)
 
         if "." not in member:
-            # A task that holds it is pickled with this name.
+            # A task that holds the wrapper of a function pickles it by this name.
             wrapper.__module__ = module
             wrapper.__qualname__ = member
         return wrapper
@@ -116,12 +127,14 @@ def _call_before(key: str, hook: Callable[..., None]) -> None:
 
 
 def _report_fsspec_call(_loop: object = None, function: object = None, *arguments: object) -> None:
-    """Each blocking call of a file system such as s3fs passes through `sync`."""
-    frames = traceback.walk_stack(sys._getframe())
-    if not any(frame.f_globals.get("__name__") in _OWN_MODULES for frame, _ in frames):
-        # The first one may be the file system.
-        for argument in arguments[:2]:
-            _report(argument, is_tree=getattr(function, "__name__", "") != "_exists")
+    """The hook of fsspec's `sync`, through which each blocking call of a file system such as s3fs passes."""
+    for frame, _ in traceback.walk_stack(sys._getframe()):
+        if frame.f_globals.get("__name__") in _OWN_MODULES:
+            return
+    is_tree = getattr(function, "__name__", "") != "_exists"
+    # The path is the first argument, or the second if the first is the file system.
+    for argument in arguments[:2]:
+        _report_read(argument, is_tree)
 
 
 def _observed_get(original: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
@@ -130,7 +143,8 @@ def _observed_get(original: Callable[..., Awaitable[Any]]) -> Callable[..., Awai
     @functools.wraps(original)
     async def get(store: Any, key: str, *args: Any, **kwargs: Any) -> Any:
         if clients:
-            await asyncio.to_thread(_report, f"{store.path.rstrip('/')}/{key}", False)
+            # Setting files aside waits for the store, which must not block the event loop.
+            await asyncio.to_thread(_report_read, f"{store.path.rstrip('/')}/{key}", is_tree=False)
         return await original(store, key, *args, **kwargs)
 
     return get
@@ -141,7 +155,7 @@ def _observed_listing(original: Callable[[Any, str], AsyncIterator[str]]) -> Cal
 
     @functools.wraps(original)
     async def list_prefix(store: Any, prefix: str) -> AsyncIterator[str]:
-        await asyncio.to_thread(_report, f"{store.path.rstrip('/')}/{prefix}", True)
+        await asyncio.to_thread(_report_read, f"{store.path.rstrip('/')}/{prefix}", is_tree=True)
         async for key in original(store, prefix):
             yield key
 

@@ -1,4 +1,7 @@
-"""The calls of writers, by their target. A run compares its n-th call for a target with that of the earlier runs."""
+"""`WriteTarget`: the output of a writer such as `to_parquet`, with a log of the calls that have written to it.
+
+A run compares its n-th call for a target with the n-th call of the earlier runs.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ import os
 import posixpath
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling._resume import target_notes
 from starling._resume.dask_io.leftovers import Leftovers
@@ -19,6 +22,8 @@ from starling._resume.summary import warn
 
 if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
+
+_HAS_APPENDS: Final = "has appends"
 
 
 class WriteMode(str, enum.Enum):
@@ -37,60 +42,77 @@ class WriteCall:
     source: str | None = None
     """The fingerprint of the data, without the stamps of its input files. None if it has none, or is irrelevant."""
     details: dict[str, Any] = dataclasses.field(default_factory=dict)
-    """The writer's own values, which JSON can hold."""
+    """Further values, whose meaning depends on the writer. They are stored as JSON."""
 
     def has_source(self, source: str | None) -> bool:
         return source is not None and source == self.source
 
 
 class WriteTarget:
-    """A folder, file or table, with its log of notes."""
+    """A folder, file or table. Its log is a series of numbered notes in the journal, each with one JSON entry."""
 
     def __init__(self, job: JournalRun, location: Location) -> None:
-        self.location, self.url = location, location.url
+        self.location = location
+        self.url = location.url
         self.label = self.url
-        """Its name in messages."""
+        """The target's name in messages."""
         self.earlier_calls: list[WriteCall] = []
+        """The recorded calls. Each call of this run replaces the one with its number, or is appended."""
         self.earlier_files: set[str] = set()
-        """The files for which this or an earlier run has submitted writes to a Zarr array."""
+        """The chunks of Zarr arrays for which this or an earlier run has submitted writes."""
         self.call_count = 0
+        """The number of calls that this run has made."""
         self.is_recreated = False
         """True once this run has replaced the target, which then no longer depends on its state before the job."""
         self.is_truncated = False
-        """The same for a file or table whose writer has no calls to record."""
+        """Like `is_recreated`, for the files and tables of `appenders.py`, which records no call for that."""
         self.is_protected = False
-        """True if the call would never write over a file, so that a task which runs again must leave a copy."""
+        """True if the call would never overwrite a file. The old file of a task that runs again is then backed up."""
         self.is_in_call = False
+        """True while the writer runs. Its own reads must not set any files aside."""
         self.expiring: set[str] = set()
         """The leftovers that are removed unless the next graph that writes to the target claims them."""
         self.pending_call: Callable[[], None] | None = None
-        """Records the current call. It runs before the first of the call's tasks is submitted."""
+        """Records the current call, if that had to wait. It runs before the first of the call's tasks is submitted."""
         self.flags: set[str] = set()
+        """The facts that this or an earlier run has recorded about the target. Their texts are part of the format."""
         self._running_call: int | None = None
-        """The number of the call that a run has begun, and not seen return."""
-        self._job, self._note_count, self._is_durable, self._has_warned = job, 0, True, False
-        self._name = _find_log_name(job, self.url)
-        self.leftovers = Leftovers(job, location, self._name)
-        while (note := job.read_note(f"target-{self._name}-{self._note_count}")) is not None:
-            self._apply(json.loads(zlib.decompress(note)))
-            self._note_count += 1
+        """The number of the call that has begun and not returned, in this or an earlier run."""
+        self._job = job
+        self._note_count = 0
+        self._is_durable = True
+        """False once the journal has failed to store an entry of the log."""
+        self._has_warned = False
+        self._log_name = _find_log_name(job, self.url)
+        self.leftovers = Leftovers(job, location, self._log_name)
+        self._read_log()
         self.earlier_flags = frozenset(self.flags)
+
+    def _note_name(self, suffix: int | str) -> str:
+        return f"target-{self._log_name}-{suffix}"
+
+    def _read_log(self) -> None:
+        while (note := self._job.read_note(self._note_name(self._note_count))) is not None:
+            entry = json.loads(zlib.decompress(note))
+            self._apply(entry)
+            self._note_count += 1
 
     def _apply(self, entry: dict[str, Any]) -> None:
         if "forget_from" in entry:
             del self.earlier_calls[entry["forget_from"] :]
         if "call" in entry:
-            number, call = entry["number"], entry["call"]
-            self.earlier_calls[number : number + 1] = [
-                WriteCall(WriteMode(call["mode"]), call["source"], call["details"])
-            ]
+            number = entry["number"]
+            fields = entry["call"]
+            call = WriteCall(WriteMode(fields["mode"]), fields["source"], fields["details"])
+            # This replaces the call with that number, or appends a new one.
+            self.earlier_calls[number : number + 1] = [call]
         self._running_call = entry.get("running", self._running_call)
         self.earlier_files.update(entry.get("files", ()))
         self.flags.update(entry.get("flags", ()))
 
     def _log(self, **entry: Any) -> None:
         note = zlib.compress(json.dumps(entry).encode())
-        self._is_durable &= self._job.write_note(f"target-{self._name}-{self._note_count}", note)
+        self._is_durable &= self._job.write_note(self._note_name(self._note_count), note)
         self._note_count += 1
         self._apply(entry)
 
@@ -101,38 +123,54 @@ class WriteTarget:
 
     @property
     def earlier_call(self) -> WriteCall | None:
-        """The counterpart of this run's next call."""
-        return next(iter(self.remaining_calls), None)
+        """The call of the earlier runs that has the same number as this run's next call."""
+        remaining = self.remaining_calls
+        return remaining[0] if remaining else None
+
+    @property
+    def is_before_first_repeat(self) -> bool:
+        """True if an earlier run has recorded a call for this target, and this run has not."""
+        return self.call_count == 0 and bool(self.earlier_calls)
+
+    @property
+    def is_remote(self) -> bool:
+        return "://" in self.url
 
     @property
     def can_keep_files(self) -> bool:
-        """True if the next call replaces the target, but all its files come from that call and those after it."""
-        modes = [call.mode for call in self.earlier_calls]
-        return self.call_count == 0 and modes[:1] == [WriteMode.REPLACE] and WriteMode.REPLACE not in modes[1:]
+        """True if the next call need not delete the job's files, although it replaces the target.
+
+        That holds for the first call, if it has replaced the target in the earlier runs too, and no later call has.
+        """
+        if not self.is_before_first_repeat:
+            return False
+        first, *later = self.earlier_calls
+        return first.mode is WriteMode.REPLACE and all(call.mode is not WriteMode.REPLACE for call in later)
 
     @property
     def needs_ownership(self) -> bool:
-        """False if a later run may write over any of its files, whoever has written them."""
+        """True if a later run must tell the job's files from others, since it may not simply overwrite them all."""
         return bool(self.earlier_calls) and not self.leftovers.is_overwritten
 
     @property
     def may_be_of_original(self) -> bool:
         """True if this project is a copy, and the target lies outside of it, or is a link to such a place."""
         relocations = [run.relocation for run in self._job.contents.runs.values() if run.relocation.is_copy]
-        if "://" in self.url:
+        if self.is_remote:
             return bool(relocations)
         return any(relocation.may_be_of_original(os.path.realpath(self.url)) for relocation in relocations)
 
     def record_call(self, call: WriteCall) -> None:
         """Counts a call of this run, and makes it durable."""
         if not self.earlier_calls:
-            self._job.write_note(f"target-{self._name}-url", target_notes.encode(target_notes.WRITTEN, self.url))
+            self._job.write_note(self._note_name("url"), target_notes.encode(target_notes.WRITTEN, self.url))
         if call != self.earlier_call:
             self._log(number=self.call_count, call=dataclasses.asdict(call), running=self.call_count)
             if call.mode is WriteMode.APPEND and not self.is_recreated:
                 self.report_append()
         self.call_count += 1
-        self.is_recreated |= call.mode is WriteMode.REPLACE
+        if call.mode is WriteMode.REPLACE:
+            self.is_recreated = True
 
     def end_call(self) -> None:
         """Called when a writer has returned."""
@@ -141,14 +179,14 @@ class WriteTarget:
 
     @property
     def has_unfinished_call(self) -> bool:
-        """True if this run has not reached the call during which an earlier one has ended."""
+        """True if an earlier run has ended during a call that this run has not reached."""
         return self._running_call is not None and self._running_call >= self.call_count
 
     def report_append(self) -> None:
-        """Makes sure that the user hears of an append whose record is lost, now or by starting over."""
-        if "has appends" not in self.flags:
-            self._job.write_note(f"target-{self._name}-append", target_notes.encode(target_notes.APPENDED, self.label))
-            self.set_flags("has appends")
+        """Warns if the journal could not record an append. A note makes `--start-over` warn of the append too."""
+        if _HAS_APPENDS not in self.flags:
+            self._job.write_note(self._note_name("append"), target_notes.encode(target_notes.APPENDED, self.label))
+            self.set_flags(_HAS_APPENDS)
         if not self._is_durable and not self._has_warned:
             self._has_warned = True
             warn(f"the journal cannot record the append to {self.label}: remove its rows before running the job again")
@@ -158,12 +196,13 @@ class WriteTarget:
         self._log(number=self.call_count - 1, call=dataclasses.asdict(call))
 
     def record_pending_call(self) -> None:
-        record, self.pending_call = self.pending_call, None
+        record = self.pending_call
+        self.pending_call = None
         if record is not None:
             record()
 
     def forget_remaining_calls(self) -> None:
-        """For a call that deletes the target."""
+        """Drops the calls that this run has not reached, when the target no longer has what they have written."""
         if self.remaining_calls:
             self._log(forget_from=self.call_count)
 
@@ -172,9 +211,9 @@ class WriteTarget:
             self._log(files=sorted(new))
 
     def find_foreign(self, files: Mapping[str, Stamp]) -> set[str]:
-        """Those that are not as this job has left them, among files whose names it has meant to write."""
-        owns = self._job.files.ownership.owns
-        return {name for name in files if not owns(self.location.join(name), files[name])}
+        """Returns the files that are not as this job has left them. The job must have meant to write all of `files`."""
+        ownership = self._job.files.ownership
+        return {name for name, stamp in files.items() if not ownership.owns(self.location.join(name), stamp)}
 
     def set_flags(self, *flags: str) -> None:
         if new := set(flags) - self.flags:
@@ -182,10 +221,25 @@ class WriteTarget:
 
 
 def _find_log_name(job: JournalRun, url: str) -> str:
-    """A target keeps its log if the project is copied or moved."""
-    urls = dict.fromkeys([url, *(run.relocation.earlier_path(url) for run in job.contents.runs.values())])
-    names = [hashlib.sha256(each.encode(errors="surrogatepass")).hexdigest()[:32] for each in urls]
-    return next((name for name in names if job.read_note(f"target-{name}-0") is not None), names[0])
+    """Returns the hash that names a target's log. After a copy or move of the project, it is that of the old URL."""
+    earlier_urls = [run.relocation.earlier_path(url) for run in job.contents.runs.values()]
+    for candidate in dict.fromkeys([url, *earlier_urls]):
+        name = _hash_url(candidate)
+        if job.read_note(f"target-{name}-0") is not None:
+            return name
+    return _hash_url(url)
+
+
+def _hash_url(url: str) -> str:
+    return hashlib.sha256(url.encode(errors="surrogatepass")).hexdigest()[:32]
+
+
+class TargetMember(NamedTuple):
+    """A file or folder within a target."""
+
+    target: WriteTarget
+    name: str
+    """The path relative to the target, which is empty for the target itself."""
 
 
 class WriteTargets(dict[str, WriteTarget]):
@@ -199,10 +253,15 @@ class WriteTargets(dict[str, WriteTarget]):
             self[location.url] = WriteTarget(self._job, location)
         return self[location.url]
 
-    def containing(self, url: str) -> Iterator[tuple[WriteTarget, str]]:
-        """The open targets that contain a file or folder, each with its relative name there."""
-        folder, parent = "", url if self else ""
-        while parent != folder:
-            if (folder := parent) in self:
-                yield self[folder], url[len(folder) + 1 :]
+    def containing(self, url: str) -> Iterator[TargetMember]:
+        """Yields the open targets that contain a file or folder, the innermost first."""
+        if not self or not url:
+            return
+        folder = url
+        while True:
+            if folder in self:
+                yield TargetMember(self[folder], url[len(folder) + 1 :])
             parent = posixpath.dirname(folder)
+            if parent == folder:
+                return
+            folder = parent

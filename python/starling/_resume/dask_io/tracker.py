@@ -1,14 +1,13 @@
-"""`FileTracker`: what a run has read and written so far."""
+"""`FileTracker`: the client's record of what the known readers and writers of a run have read and written so far."""
 
 from __future__ import annotations
 
-import collections
 import contextlib
 import functools
 import os
 import posixpath
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling._resume.dask_io import location, read_hooks, read_rules, write_hooks, write_rules
 from starling._resume.dask_io.client_writes import ClientWrites
@@ -23,7 +22,7 @@ from starling._resume.dask_io.outputs import (
     dataset_id,
 )
 from starling._resume.dask_io.ownership import Ownership
-from starling._resume.dask_io.targets import WriteTarget, WriteTargets
+from starling._resume.dask_io.targets import TargetMember, WriteTarget, WriteTargets
 from starling._resume.fingerprints import rules
 from starling._resume.journal.relocation import is_within
 from starling._resume.observing import stamps
@@ -36,26 +35,36 @@ if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
 
 _OVERWRITES_INPUT: Final = "overwrites input"
+"""The flag of a target in which tasks overwrite files that their run has read."""
 _MANIFEST_FOLDER: Final = "manifests in "
+"""The start of a flag that names a folder with the manifests of `to_parquet(partition_on=...)`."""
+
+
+class _NumberedFolder(NamedTuple):
+    """A remote folder of a writer such as `to_csv`, and the names that this run writes there."""
+
+    folder: Location
+    names: set[str]
 
 
 class FileTracker:
-    """It adds the rules for readers and writers, which use it, and so must exist before the job hashes anything."""
+    """Creating a tracker registers the rules for readers and writers. So it must exist before anything is hashed."""
 
     def __init__(self, job: JournalRun) -> None:
         rules.CALL_RULES.update(read_rules.CALL_RULES | write_rules.CALL_RULES)
         rules.OBJECT_RULES.update(read_rules.OBJECT_RULES)
         rules.OBSTACLES.update(read_rules.OBSTACLES)
-        self._job, self.targets = job, WriteTargets(job)
+        self._job = job
+        self.targets = WriteTargets(job)
         self.omitted_calls = OmittedCalls(job, self.targets)
         self.ownership = Ownership(job)
         self.client_writes = ClientWrites(job.writer, self.targets)
         self.set_aside: dict[str, Stamp] = {}
-        """The stamps of the leftovers that are not in their places, by their URLs."""
+        """The stamps of the leftovers that are set aside, by URL."""
         self.last_input = ""
-        """The file that was stamped last."""
+        """The file or folder that was stamped last. The summary names it if it has changed."""
         self._read_urls: set[str] = set()
-        self._numbered_files: dict[str, tuple[Location, set[str]]] = {}
+        self._numbered_folders: dict[str, _NumberedFolder] = {}
 
     begin_submission = staticmethod(location.begin_submission)
 
@@ -68,7 +77,7 @@ class FileTracker:
 
     @contextlib.contextmanager
     def own_write(self, file: Location) -> Iterator[None]:
-        """For a change by Starling, after which the file is still the job's."""
+        """A context in which Starling itself changes a file. The new stamp is recorded, so the file stays the job's."""
         log = self.client_writes.log
         with Unobserved():
             log.begin(file, is_durable=False)
@@ -79,52 +88,62 @@ class FileTracker:
             self.ownership.add(file.url, stamp)
 
     def stamp_inputs(self, folder: Location, names: Iterable[str]) -> list[Stamp | None]:
-        """The stamps of files that a task will read."""
-        names, url = list(names), folder.url.rstrip("/")
-        self._read_urls.update(f"{url}/{name}" for name in names)
-        self.last_input = f"{url}/{names[0]}" if len(names) == 1 else url
-        found = []
-        for name in names:
-            self.prepare_read(f"{url}/{name}", is_tree=False)
-            found.append(None if f"{url}/{name}" in self.set_aside else submission.stamps.stamp(folder, name))
+        """Returns the stamps of files that a task will read. A file that is missing or set aside has None."""
+        folder_url = folder.url.rstrip("/")
+        names = list(names)
+        urls = [f"{folder_url}/{name}" for name in names]
+        self._read_urls.update(urls)
+        self.last_input = urls[0] if len(urls) == 1 else folder_url
+        found: list[Stamp | None] = []
+        for name, url in zip(names, urls, strict=True):
+            self.prepare_read(url, is_tree=False)
+            if url in self.set_aside:
+                found.append(None)
+            else:
+                found.append(submission.stamps.stamp(folder, name))
         return found
 
     def prepare_writes(self, running: Sequence[Any], skipped: Sequence[Any]) -> None:
-        """Takes the outputs of a graph's tasks before any is submitted. Records them, and removes the files of earlier
-        runs that would be in their way."""
+        """Records the outputs of a graph's tasks, and removes the files of earlier runs that would be in their way.
+
+        It is called before any of the tasks is submitted, with the outputs of those that run and that are skipped.
+        """
         self.omitted_calls.check_reads(self._read_urls)
         self.client_writes.end_all()
-        chunks: dict[WriteTarget, list[str]] = collections.defaultdict(list)
+        chunks_by_target: dict[WriteTarget, list[str]] = {}
         for outputs, is_skipped in ((skipped, True), (running, False)):
-            for files in (it for it in outputs if isinstance(it, Files) and it is not NO_RECORD):
-                self.omitted_calls.written_folders.add(files.folder.url)
-                if isinstance(files, NumberedFiles):
-                    self._numbered_files.setdefault(files.folder.url, (files.folder, set()))[1].update(files.names)
-                containing = list(self.targets.containing(files.folder.url))
-                if not any(target.is_recreated or target.pending_call for target, _ in containing):
-                    self._check_in_place_write(files)
-                if not isinstance(files, NumberedFiles):
-                    files.syncs_start = any(target.needs_ownership for target, _ in containing)
-                for target, prefix in containing:
-                    names = [posixpath.join(prefix, name) for name in files.names]
-                    if isinstance(files, PartitionedFiles) and not is_skipped:
-                        names = []
-                        if files.manifest_folder is not None:
-                            target.set_flags(_MANIFEST_FOLDER + posixpath.join(prefix, files.manifest_folder))
-                    chunks[target] += names if isinstance(files, ZarrChunks) else ()
-                    if not is_skipped and (target.is_protected or not files.is_verifiable):
-                        target.leftovers.remove(names)
-                    target.leftovers.claim(names)
-                    if target.is_protected and self._job.is_resuming and not isinstance(files, ZarrChunks):
-                        files.are_new = True
-        for target, names in chunks.items():
+            for files in outputs:
+                if isinstance(files, Files) and files is not NO_RECORD:
+                    self._prepare_files(files, is_skipped, chunks_by_target)
+        for target, chunks in chunks_by_target.items():
             target.record_pending_call()
-            target.record_files(names)
+            target.record_files(chunks)
             target.leftovers.remove(target.expiring)
             target.expiring = set()
 
+    def _prepare_files(self, files: Files, is_skipped: bool, chunks_by_target: dict[WriteTarget, list[str]]) -> None:
+        """Prepares the outputs of one task. Adds each of their targets to `chunks_by_target`, with any Zarr chunks."""
+        url = files.folder.url
+        self.omitted_calls.written_folders.add(url)
+        if isinstance(files, NumberedFiles):
+            if url not in self._numbered_folders:
+                self._numbered_folders[url] = _NumberedFolder(files.folder, set())
+            self._numbered_folders[url].names.update(files.names)
+        members = list(self.targets.containing(url))
+        if not any(target.is_recreated or target.pending_call for target, _ in members):
+            self._check_in_place_write(files)
+        if not isinstance(files, NumberedFiles):
+            files.syncs_start = any(target.needs_ownership for target, _ in members)
+        for member in members:
+            names = _claim_outputs(member, files, is_skipped)
+            chunks = chunks_by_target.setdefault(member.target, [])
+            if isinstance(files, ZarrChunks):
+                chunks += names
+            elif member.target.is_protected and self._job.is_resuming:
+                files.are_new = True
+
     def claim(self, paths: Iterable[str]) -> None:
-        """Takes the outputs of a skipped task of the user, which may have written a region of a Zarr store."""
+        """Claims the outputs of a skipped task of the user, which may have written a region of a Zarr store."""
         if self.targets:
             for path in paths:
                 for target, name in self.targets.containing(path):
@@ -133,6 +152,7 @@ class FileTracker:
     # Reads between two writes to a target.
 
     def note_script_access(self, caller: Caller, action: str, name: str, details: Sequence[object]) -> None:
+        """Called before each access of the script. `action` names a method of `Accesses`."""
         if action == "read":
             kind, path = stamps.split(name)
             if kind in stamps.PATH_KINDS:
@@ -140,7 +160,8 @@ class FileTracker:
         elif action == "escape" and caller.owner is CodeOrigin.USER:
             self.prepare_unknown_reads()
         elif action == "move":
-            self.client_writes.before_move(Location(name), Location(str(details[0])))
+            destination = str(details[0])
+            self.client_writes.before_move(Location(name), Location(destination))
         elif action == "write":
             self.client_writes.before_open(Location(name))
 
@@ -155,8 +176,10 @@ class FileTracker:
             self.prepare_read(path, is_tree=kind == stamps.LISTING or may_scan)
 
     def prepare_hooked_read(self, path: str, is_tree: bool) -> None:
+        """Implements `ReadListener`. The path has no protocol, so it is tried as a local path and with each one."""
         if "*" in path:
-            path = posixpath.dirname(path.partition("*")[0])
+            fixed_start, _, _ = path.partition("*")
+            path = posixpath.dirname(fixed_start)
         self.prepare_read(os.path.abspath(path), is_tree)
         for protocol in self.omitted_calls.protocols:
             url = f"{protocol}://{path.rstrip('/')}"
@@ -164,7 +187,7 @@ class FileTracker:
             self.prepare_read(url, is_tree)
 
     def prepare_read(self, url: str, is_tree: bool) -> None:
-        """Called before a file is read, or all files below a folder."""
+        """Sets aside the premature leftovers that a read would find: one file, or with `is_tree`, all below `url`."""
         if not self._job.is_resuming:
             return
         containing = list(self.targets.containing(url))
@@ -185,7 +208,10 @@ class FileTracker:
                 target.leftovers.set_aside_premature()
 
     def prepare_unobserved_reads(self, target: WriteTarget) -> None:
-        """Called after a write. A later read may give no warning, in native code or in a task."""
+        """Called after a write. Sets aside the premature leftovers at once, if a later read might not be noticed.
+
+        Such a read may happen in native code, or in a task.
+        """
         if not target.leftovers.premature:
             return
         read_hooks.install()
@@ -194,10 +220,13 @@ class FileTracker:
 
     @functools.cached_property
     def _folders_that_tasks_read(self) -> set[str]:
+        """The local paths that tasks of earlier runs have read or listed, and all folders above them."""
         folders: set[str] = set()
         for key, _ in self._job.contents.inputs():
             kind, path = stamps.split(key)
-            while kind in (stamps.CONTENTS, stamps.TREE, stamps.LISTING) and path not in folders:
+            if kind not in (stamps.CONTENTS, stamps.TREE, stamps.LISTING):
+                continue
+            while path not in folders:
                 folders.add(path)
                 path = posixpath.dirname(path)
         return folders
@@ -205,25 +234,28 @@ class FileTracker:
     # Refusals.
 
     def _check_in_place_write(self, files: Files) -> None:
+        """A run may overwrite files that it has read. A later run is refused, since its input may have changed."""
         url = files.folder.url.rstrip("/")
-        if not self._read_urls.isdisjoint(f"{url}/{name}" for name in files.names):
-            if _OVERWRITES_INPUT in (target := self.targets.open(files.folder)).earlier_flags:
-                raise overwritten_inputs([url])
-            target.set_flags(_OVERWRITES_INPUT)
+        if self._read_urls.isdisjoint(f"{url}/{name}" for name in files.names):
+            return
+        target = self.targets.open(files.folder)
+        if _OVERWRITES_INPUT in target.earlier_flags:
+            raise overwritten_inputs([url])
+        target.set_flags(_OVERWRITES_INPUT)
 
     def refuse_replacing_input(self, target: WriteTarget) -> None:
         """Raises `ResumeError` if this run has read from a target that an earlier run has replaced."""
         prefix = f"{target.url}/"
-        if target.call_count == 0 and target.earlier_calls and any(it.startswith(prefix) for it in self._read_urls):
+        if target.is_before_first_repeat and any(url.startswith(prefix) for url in self._read_urls):
             raise overwritten_inputs([target.url])
 
     def refuse_reading(self, target: WriteTarget, names: Iterable[str]) -> None:
-        """The same for these files, which an earlier run has added to the target."""
+        """Raises `ResumeError` if this run has read one of these files, which an earlier run has appended."""
         if not self._read_urls.isdisjoint(f"{target.url}/{name}" for name in names):
             raise overwritten_inputs([target.url])
 
     def refuse_unknown_append(self, target: WriteTarget) -> None:
-        """If the journal was damaged, an earlier run may have begun a write of which nothing is known."""
+        """Raises `ResumeError` if the journal is damaged, and so may have lost the record of an earlier append."""
         if self._job.has_lost_notes and target.earlier_call is None and not target.is_recreated:
             raise ResumeError(
                 f"the journal is damaged, so it is unknown whether an earlier run has appended to {target.label}: "
@@ -233,15 +265,22 @@ class FileTracker:
     # The end of the run.
 
     def _list_stale_files(self) -> None:
-        """They are not removed, since the program may have skipped the calls that wrote them."""
-        folders = {dataset_id(folder): (folder, names) for folder, names in self._numbered_files.values()}
-        stale: set[str] = set()
-        if folders:
-            for write in self._job.contents.known_writes():
-                if write.get("folder") in folders:
-                    folder, names = folders[write["folder"]]
-                    files = [(folder.join(name), stamp) for name, stamp in write["files"].items() if name not in names]
-                    stale.update(file.url for file, stamp in files if file.stamp() == tuple(stamp))
+        """Adds the numbered files that only earlier runs have written to the job's unused outputs.
+
+        They are not removed, since the program may have skipped the calls that wrote them.
+        """
+        folder_by_id = {dataset_id(numbered.folder): numbered for numbered in self._numbered_folders.values()}
+        if not folder_by_id:
+            return
+        stale = set()
+        for write in self._job.contents.known_writes():
+            numbered = folder_by_id.get(write.get("folder"))
+            if numbered is None:
+                continue
+            for name, stamp in write["files"].items():
+                file = numbered.folder.join(name)
+                if name not in numbered.names and file.stamp() == tuple(stamp):
+                    stale.add(file.url)
         self._job.unused_outputs |= stale
 
     def finish(self) -> None:
@@ -252,12 +291,14 @@ class FileTracker:
             leftovers = target.leftovers
             remove_earlier_manifests(target)
             leftovers.put_back()
-            # No graph has claimed those that expire, so another scheduler of Dask may have written them.
+            # Leftovers that are still expiring belong to a call whose graph was never submitted here. Another scheduler
+            # of Dask may have written them, so they stay.
             unused = leftovers.stamps.keys() - target.expiring
             if leftovers.is_overwritten:
                 leftovers.remove(unused)
             else:
-                self._job.unused_outputs.update(target.location.join(name).url for name in leftovers.unchanged(unused))
+                for name in leftovers.find_unchanged(unused):
+                    self._job.unused_outputs.add(target.location.join(name).url)
 
     def close(self) -> None:
         write_hooks.clients.remove(self.client_writes)
@@ -265,13 +306,32 @@ class FileTracker:
             read_hooks.clients.remove(self)
         self.client_writes.end_all()
         for target in list(self.targets.values()):
-            # The next run tries again.
+            # If the files cannot be put back now, the next run tries again.
             with contextlib.suppress(OSError):
                 target.leftovers.put_back()
 
 
-def earlier_manifests(target: WriteTarget) -> list[str]:
-    """The files in which the tasks of an unfinished `to_parquet(partition_on=...)` have listed their outputs."""
+def _claim_outputs(member: TargetMember, files: Files, is_skipped: bool) -> list[str]:
+    """Hands the leftovers with the names of `files` over to their task. `member` is the folder of those files.
+
+    Returns the names, relative to the target.
+    """
+    target, folder = member
+    if isinstance(files, PartitionedFiles) and not is_skipped:
+        # The names are unknown until the task has run. If it is interrupted, its manifest has them.
+        names = []
+        if files.manifest_folder is not None:
+            target.set_flags(_MANIFEST_FOLDER + posixpath.join(folder, files.manifest_folder))
+    else:
+        names = [posixpath.join(folder, name) for name in files.names]
+    if not is_skipped and (target.is_protected or not files.is_verifiable):
+        target.leftovers.remove(names)
+    target.leftovers.claim(names)
+    return names
+
+
+def list_earlier_manifests(target: WriteTarget) -> list[str]:
+    """Returns the files in which the tasks of an unfinished `to_parquet(partition_on=...)` have listed their files."""
     names = []
     for flag in target.earlier_flags:
         if flag.startswith(_MANIFEST_FOLDER):
@@ -281,4 +341,4 @@ def earlier_manifests(target: WriteTarget) -> list[str]:
 
 
 def remove_earlier_manifests(target: WriteTarget) -> None:
-    target.location.remove_files(earlier_manifests(target))
+    target.location.remove_files(list_earlier_manifests(target))

@@ -21,13 +21,15 @@ class Listener(Protocol):
     def before_upload(self, file: Location) -> None:
         """Zarr is about to write an object."""
 
-    def after_upload(self, file: Location) -> None: ...
+    def after_upload(self, file: Location) -> None:
+        """Zarr has written an object."""
 
 
 task_thread: Final = contextvars.ContextVar("task_thread", default=0)
-"""The key of the task in `observer.running`. Zarr's event loop inherits it from that thread."""
+"""The key of the current task in `observer.running`. Zarr's event loop inherits the variable from the task's thread."""
 main_thread.task_variables.append(task_thread)
 clients: Final[list[Listener]] = []
+"""The listeners for the writes that belong to no task."""
 
 
 @functools.cache
@@ -53,8 +55,11 @@ def _observed_open(original: Callable[..., Any]) -> Callable[..., Any]:
 
 def _report_open(_frame: types.FrameType, fs: Any, path: Any, mode: str) -> None:
     file = Location.of(private_members.path_in_file_system(fs, path), fs)
-    is_manifest = "/.starling-" in file.path
-    if is_manifest or ("x" in mode and file.stamp() is not None):
+    if "/.starling-" in file.path:
+        # This is a manifest, in which a task of `to_parquet` lists its files.
+        return
+    if "x" in mode and file.stamp() is not None:
+        # The call will fail, and leave the file as it is.
         return
     for listener in _listeners():
         listener.before_open(file)

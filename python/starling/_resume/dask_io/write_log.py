@@ -15,45 +15,52 @@ from starling._resume.observing import observer
 from starling._resume.observing.stamps import MISSING
 
 PARTIAL_SUFFIX: Final = ".partial"
-"""Zarr renames such a file when it is complete."""
+"""Zarr writes to a file with this suffix, and renames it when it is complete."""
 
 
-class _Write(NamedTuple):
+class _PendingWrite(NamedTuple):
     file: Location
-    before: Stamp | None
-    """Only for a local file, where it costs no request."""
-    time: float
+    stamp_before: Stamp | None
+    """Always None for a remote file, whose stamp would cost a request."""
+    began: float
 
 
 class WriteLog:
-    """That of one task, or of the client."""
+    """The log of one task, or of the client. `Ownership` reads its records in later runs."""
 
     def __init__(self, writer: Writer) -> None:
         self._writer = writer
-        self.pending: dict[str, _Write] = {}
-        """The writes that have begun, by their URLs."""
+        self.pending: dict[str, _PendingWrite] = {}
+        """The writes that have begun and not ended, by URL."""
 
     def begin(self, file: Location, is_durable: bool) -> None:
-        """A durable record survives the loss of this machine. That needs a caller within `observer.observing`."""
+        """Records that a file is about to be written.
+
+        A durable record is synced before the write, so it survives the loss of this machine. `observer.observing`
+        does that, so the caller must run within it.
+        """
         if file.url in self.pending:
             return
         self._append(Snapshot(file.url, "", time.time(), is_final=False))
         if file.path.endswith(PARTIAL_SUFFIX):
             return
-        self.pending[file.url] = _Write(file, file.stamp() if file.fs is None else None, time.time())
+        stamp_before = file.stamp() if file.fs is None else None
+        self.pending[file.url] = _PendingWrite(file, stamp_before, time.time())
         if is_durable:
             observer.this_thread.before_access = self._writer.sync
 
     def end(self, url: str, stamp: Stamp | None = None) -> None:
-        """Takes the stamp if the caller has it."""
+        """Records the stamp of a file that has been written. It is looked up unless the caller passes it."""
         write = self.pending.pop(url, None)
         if write is None:
             return
-        # The libraries of the clouds have exceptions of their own. The write then counts as interrupted.
+        # Each object store's library has exceptions of its own. Without its record, the write counts as interrupted.
         with contextlib.suppress(Exception):
             stamp = stamp or write.file.stamp()
-            # A write that was refused must not adopt somebody else's file.
-            self.record(url, None if stamp == write.before else stamp)
+            if stamp == write.stamp_before:
+                # The write has changed nothing, as when it was refused. The file must not become the job's.
+                stamp = None
+            self.record(url, stamp)
 
     def record(self, url: str, stamp: Stamp | None) -> None:
         self._append(Snapshot(url, encode_stamp(stamp), time.time(), is_final=True))
@@ -64,16 +71,23 @@ class WriteLog:
 
 
 def encode_stamp(stamp: Stamp | None) -> str:
-    return MISSING if stamp is None else f"{stamp[0]}:{stamp[1]}"
+    if stamp is None:
+        return MISSING
+    size, version = stamp
+    return f"{size}:{version}"
 
 
 def stamps_in(writes: Mapping[str, list[Any]]) -> dict[str, Stamp]:
-    """Takes `Execution.writes`, and returns the stamps by URL. Starling 0.2 lacks the folders of Parquet files."""
-    found = {}
-    for of_step in writes.values():
-        for write in of_step:
+    """Returns the stamps in `Execution.writes` by URL.
+
+    Starling 0.2 has not recorded the folders of Parquet files, so their keys are only names.
+    """
+    stamps = {}
+    for writes_of_step in writes.values():
+        for write in writes_of_step:
             folder = write.get("array") or write.get("url")
             for name, stamp in write["files"].items():
                 if stamp:
-                    found[f"{folder}/{name}" if folder else name] = (stamp[0], stamp[1])
-    return found
+                    url = f"{folder}/{name}" if folder else name
+                    stamps[url] = (stamp[0], stamp[1])
+    return stamps

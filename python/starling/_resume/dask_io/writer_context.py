@@ -24,59 +24,68 @@ class WriterContext(NamedTuple):
     session: Session
 
     def call(self, wrapper: Callable[..., Any], write: Callable[..., Any], call: BoundArguments) -> Any:
-        """Calls the wrapper of a writer, and records that the write has ended."""
-        counts = {target: target.call_count for target in list(self.job.files.targets.values())}
+        """Calls the wrapper of the writer `write`, and records that the call has returned."""
+        files = self.job.files
+        counts_before = {target: target.call_count for target in list(files.targets.values())}
         is_lazy = not call.arguments.get("compute", True)
         self.job.policy.check_files()
         try:
             result = wrapper(self, write, call)
         finally:
-            self.job.files.client_writes.end_all()
-            for target in list(self.job.files.targets.values()):
+            files.client_writes.end_all()
+            for target in list(files.targets.values()):
                 target.is_in_call = False
-        for target in list(self.job.files.targets.values()):
-            if target.call_count != counts.get(target, 0):
-                target.set_flags(*[IS_LAZY] * is_lazy)
+        for target in list(files.targets.values()):
+            was_called = target.call_count != counts_before.get(target, 0)
+            if was_called:
+                if is_lazy:
+                    target.set_flags(IS_LAZY)
                 target.end_call()
-                self.job.files.prepare_unobserved_reads(target)
+                files.prepare_unobserved_reads(target)
         return result
 
     def open_target(self, location: Location) -> WriteTarget:
-        """For a writer whose calls are recorded."""
+        """Begins a call of `to_zarr` or `to_parquet`, and returns its target."""
         target = self.job.files.targets.open(location)
         self.job.files.omitted_calls.check_call(target)
-        if target.call_count == 0 and target.earlier_calls:
+        if target.is_before_first_repeat:
             self._refuse_target_of_original(target)
         target.is_in_call = True
-        if target.call_count == 0 and target.earlier_calls:
+        if target.is_before_first_repeat:
             target.leftovers.recover()
         return target
 
     def _refuse_target_of_original(self, target: WriteTarget) -> None:
-        # The stamps of a target within the original are read as those of the copy, so nothing could be continued.
-        is_within = any(
-            run.relocation.present_path(target.url) != target.url for run in self.job.contents.runs.values()
-        )
-        if target.may_be_of_original and (is_within or not self.job.has_accepted_version):
-            choice = "" if is_within else f", {FINISH_ANYWAY}"
+        """Raises `ResumeError` if a copy of a project would continue a write of the original project."""
+        runs = self.job.contents.runs.values()
+        is_within_original = any(run.relocation.present_path(target.url) != target.url for run in runs)
+        if not target.may_be_of_original:
+            return
+        # The user cannot accept a target within the original. Its recorded paths are read as those of the copy, so
+        # nothing could be continued.
+        if is_within_original or not self.job.has_accepted_version:
+            override = "" if is_within_original else f", {FINISH_ANYWAY}"
             raise ResumeError(
                 f"this project is a copy, and would continue the original's write to {target.url}: "
-                f"change that path, or resume the original{choice}"
+                f"change that path, or resume the original{override}"
             )
 
     def hash(self, values: Sequence[Any]) -> str | None:
-        """None if the values cannot be recognized in a later run."""
-        hashed = digest(Hasher(self.job).encode(values, facts := Facts()))
+        """Returns a hash of the values, or None if a later run could not recognize them."""
+        facts = Facts()
+        hashed = digest(Hasher(self.job).encode(values, facts))
         return None if facts.obstacle else hashed.hex()
 
     def fingerprint(
         self, collections: Sequence[Any], values: Sequence[Any] = (), with_stamps: bool = False
     ) -> str | None:
-        """The same for the data of a write."""
+        """Like `hash`, for the data of a write: Dask collections, and values that are in memory."""
         if not collections:
             return self.hash([b"", *values])
-        # xarray also writes without Dask.
+        # This import needs Dask, and xarray also writes without it.
         from starling._resume.whole_results import fingerprint_collections
 
-        lazy = fingerprint_collections(self.job, self.session, collections, with_stamps)
-        return None if lazy is None else self.hash([lazy, *values])
+        fingerprint = fingerprint_collections(self.job, self.session, collections, with_stamps)
+        if fingerprint is None:
+            return None
+        return self.hash([fingerprint, *values])

@@ -17,17 +17,21 @@ METADATA_FILES: Final = frozenset(("zarr.json", ".zarray", ".zattrs", ".zgroup",
 _OBSTORE_PROTOCOLS: Final = {"S3Store": "s3", "GCSStore": "gs", "AzureStore": "abfs"}
 
 
-class Chunks(NamedTuple):
+class ChunkSelection(NamedTuple):
+    """The chunks that an index touches."""
+
     names: list[str]
     """The files of the chunks or shards, relative to the array."""
     are_whole: bool
     """True if the selection covers each of them entirely."""
     ranges: list[Any]
-    """The selection on each axis, clipped to the array's shape."""
+    """The selection on each axis, clipped to the array's shape. Fingerprints have this in place of the index."""
 
 
 def is_zarr_array(value: Any) -> bool:
-    return isinstance(value, getattr(sys.modules.get("zarr"), "Array", ()))
+    # This avoids importing Zarr. Nothing is an instance of the empty tuple.
+    array_class = getattr(sys.modules.get("zarr"), "Array", ())
+    return isinstance(value, array_class)
 
 
 def is_supported() -> bool:
@@ -42,12 +46,15 @@ def is_metadata(name: str) -> bool:
 
 
 def locate_store(store: Any, storage_options: Mapping[str, Any] | None = None) -> Location | None:
-    """None for a store that does not keep each chunk in a file of its own, or whose class is unknown."""
+    """Returns the folder of a store, or None if its class is unknown or its chunks are not files of their own."""
     if isinstance(store, (str, os.PathLike)):
-        return None if str(store).endswith(".zip") else Location.parse(store, storage_options)
+        if str(store).endswith(".zip"):
+            return None
+        return Location.parse(store, storage_options)
     match type(store).__name__:
         case "StorePath":
-            return (root := locate_store(store.store)) and root.join(store.path)
+            root = locate_store(store.store)
+            return None if root is None else root.join(store.path)
         case "LocalStore":
             return Location.of(store.root)
         case "FSMap":
@@ -62,67 +69,92 @@ def locate_store(store: Any, storage_options: Mapping[str, Any] | None = None) -
 
 
 def find_snapshot(array: Any) -> str | None:
-    """For an array of Icechunk without uncommitted changes: the id of its snapshot, which is random and immutable."""
+    """Returns the id of the snapshot, if this is a read-only array of Icechunk without uncommitted changes.
+
+    The id is random and a snapshot never changes, so it serves as the stamp of all chunks.
+    """
     store: Any = getattr(array, "store", None)
     if type(store).__name__ != "IcechunkStore" or not store.read_only:
         return None
-    return None if store.session.has_uncommitted_changes else str(store.session.snapshot_id)
+    if store.session.has_uncommitted_changes:
+        return None
+    return str(store.session.snapshot_id)
 
 
 def locate_array(array: Any) -> Location | None:
-    """None unless the array is one of zarr-python 3 with a file for each chunk."""
+    """Returns the folder of an array, or None unless it is one of zarr 3 with a file for each chunk."""
     return locate_store(array.store_path) if hasattr(array, "store_path") else None
 
 
 def describe_array(array: Any) -> str:
-    """Everything that decides what a chunk's bytes mean."""
+    """Returns the metadata that decides what the bytes of a chunk mean, as JSON."""
     metadata = {**array.metadata.to_dict(), "shape": None, "attributes": None}
     return json.dumps(metadata, sort_keys=True, default=repr)
 
 
-def select_chunks(array: Any, index: Any) -> Chunks | None:
-    """The chunks that `array[index]` touches. None unless the index consists of integers and slices."""
-    index = index if type(index) is tuple else (index,)
-    if len(index) > array.ndim or not all(isinstance(it, (slice, numbers.Integral)) for it in index):
+def select_chunks(array: Any, index: Any) -> ChunkSelection | None:
+    """Returns the chunks that `array[index]` touches, or None unless the index consists of integers and slices."""
+    if type(index) is not tuple:
+        index = (index,)
+    if len(index) > array.ndim or not all(isinstance(indexer, (slice, numbers.Integral)) for indexer in index):
         return None
-    axes, are_whole, ranges = [], True, []
     index += (slice(None),) * (array.ndim - len(index))
-    for item, length, width in zip(index, array.shape, array.shards or array.chunks, strict=True):
-        ranges.append(item.indices(length) if isinstance(item, slice) else int(item))
-        if not isinstance(item, slice):
-            item = slice(item, item + 1 or None)
-        if not (selected := range(length)[item]):
-            return Chunks([], True, [repr(index), array.shape])
-        start, stop = min(selected[0], selected[-1]), max(selected[0], selected[-1]) + 1
-        axes.append(range(start // width, (stop - 1) // width + 1))
-        are_whole &= len(selected) == stop - start and start % width == 0 and (stop % width == 0 or stop == length)
-    return Chunks(list(map(array.metadata.encode_chunk_key, itertools.product(*axes))), are_whole, ranges)
+    # With sharding, a file holds a shard.
+    file_shape = array.shards or array.chunks
+    chunk_numbers_by_axis = []
+    ranges: list[Any] = []
+    are_whole = True
+    for indexer, length, width in zip(index, array.shape, file_shape, strict=True):
+        if isinstance(indexer, slice):
+            ranges.append(indexer.indices(length))
+        else:
+            ranges.append(int(indexer))
+            # The slice for -1 must end at None, and not at 0.
+            indexer = slice(indexer, indexer + 1 or None)
+        selected = range(length)[indexer]
+        if not selected:
+            return ChunkSelection([], True, [repr(index), array.shape])
+        # The step may be negative.
+        start = min(selected[0], selected[-1])
+        stop = max(selected[0], selected[-1]) + 1
+        chunk_numbers_by_axis.append(range(start // width, (stop - 1) // width + 1))
+        is_contiguous = len(selected) == stop - start
+        is_aligned = start % width == 0 and (stop % width == 0 or stop == length)
+        are_whole &= is_contiguous and is_aligned
+    coordinates = itertools.product(*chunk_numbers_by_axis)
+    names = list(map(array.metadata.encode_chunk_key, coordinates))
+    return ChunkSelection(names, are_whole, ranges)
 
 
 def read_shape(array: Location) -> list[int] | None:
-    """None if there is no array."""
+    """Returns the shape of the array in this folder, or None if there is no array."""
     try:
-        shape: list[int] = json.loads(read_array_metadata(array)[1])["shape"]
+        _, metadata = read_array_metadata(array)
     except FileNotFoundError:
         return None
+    shape: list[int] = json.loads(metadata)["shape"]
     return shape
 
 
 def write_shape(file: Location, metadata: bytes, shape: list[int]) -> None:
-    """Resizes an array. Unlike Zarr, this keeps the chunks that fall outside."""
-    file.write(json.dumps({**json.loads(metadata), "shape": shape}, indent=2).encode())
+    """Resizes an array by rewriting its metadata file. Unlike Zarr's `resize`, this keeps the chunks beyond the end."""
+    resized = {**json.loads(metadata), "shape": shape}
+    file.write(json.dumps(resized, indent=2).encode())
 
 
 def read_array_metadata(array: Location) -> tuple[Location, bytes]:
-    """The file, and its contents."""
-    for file in map(array.join, ("zarr.json", ".zarray")):
-        if (content := file.read()) and "shape" in json.loads(content):
+    """Returns the metadata file of the array in this folder, and its contents. Raises `FileNotFoundError` if none."""
+    for name in ("zarr.json", ".zarray"):
+        file = array.join(name)
+        content = file.read()
+        # A group also has a `zarr.json`, but no shape.
+        if content and "shape" in json.loads(content):
             return file, content
     raise FileNotFoundError(array.url)
 
 
 def _locate_obstore(store: Any, is_read_only: bool) -> Location | None:
-    """None if the store cannot be listed, or is remote and may be written."""
+    """Returns None if the store cannot be listed, or if it is remote and may be written."""
     kind = type(store).__name__
     if kind == "LocalStore":
         return Location.of(store.prefix or "/")
@@ -134,20 +166,24 @@ def _locate_obstore(store: Any, is_read_only: bool) -> Location | None:
 
 
 class _ObstoreFiles:
-    """The methods of fsspec by which a `Location` is stamped."""
+    """Adapts a store of obstore to those methods of an fsspec file system that `Location` needs for stamps."""
 
     def __init__(self, store: Any, protocol: str, root: str) -> None:
-        self._store, self.protocol, self._root = store, protocol, f"{root}/"
+        self._store = store
+        self.protocol = protocol
+        self._root = f"{root}/"
 
     def invalidate_cache(self, path: str | None = None) -> None:
         """Nothing is cached."""
 
     def info(self, path: str) -> dict[str, Any]:
-        return _describe_object(self._store.head(path.removeprefix(self._root)))
+        metadata = self._store.head(path.removeprefix(self._root))
+        return _describe_object(metadata)
 
     def find(self, path: str, detail: bool) -> dict[str, dict[str, Any]]:
-        objects = self._store.list(f"{path}/".removeprefix(self._root) or None).collect()
-        return {self._root + it["path"]: _describe_object(it) for it in objects}
+        prefix = f"{path}/".removeprefix(self._root)
+        objects = self._store.list(prefix or None).collect()
+        return {self._root + metadata["path"]: _describe_object(metadata) for metadata in objects}
 
 
 def _describe_object(metadata: Any) -> dict[str, Any]:
