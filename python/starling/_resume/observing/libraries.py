@@ -34,7 +34,8 @@ _WITHOUT_UNSEEN_FILES: Final = frozenset(
     propcache yarl blosc2 greenlet icechunk obstore PIL""".split()  # noqa: SIM905
 )
 """The packages with native code that open no files of the user, or whose files have a rule in `dask_io`."""
-
+_WRAPPED_IN_CLIENT: Final = ("h5py", "tables")
+"""The packages that open files only in methods of Python classes, which `install` wraps in any process."""
 _LOCAL_ZARR_STORES: Final = ("LocalStore", "DirectoryStore")
 
 zarr_writing_threads: Final[set[int]] = set()
@@ -45,11 +46,12 @@ def install() -> None:
     is_worker = observer.is_in_worker_process()
     for key, opens in OPENERS.items():
         is_method = "." in key.partition(":")[2]
-        # A script may hold the original function or class, which could no longer be pickled by its name.
+        # In a client, only methods are wrapped. The script may hold an original function or class, which could no
+        # longer be pickled by its name.
         if is_method or is_worker:
-            patching.replace(key, functools.partial(_observed, opens=opens), may_subclass=is_worker)
+            patching.replace(key, functools.partial(_observed_opener, opens=opens), may_subclass=is_worker)
     for key in FLUSHES:
-        patching.replace(key, _stamping)
+        patching.replace(key, _observed_flush)
     patching.replace("xarray_file_cache", _observed_file_cache)
     for key in ZARR_SETTERS:
         patching.replace(key, _observed_setter)
@@ -63,24 +65,36 @@ def refuse_changed_libraries() -> None:
 
 
 def find_unobserved_packages(module_names: set[str]) -> Iterator[str]:
-    """The packages of those modules that have native code which may open files."""
+    """Yields the package of each extension module among these, if its native code may open files unobserved."""
     for name in module_names:
         path = variables_of(sys.modules.get(name)).get("__file__")
-        if isinstance(path, str) and "-packages/" in path and path.endswith(tuple(EXTENSION_SUFFIXES)):
-            package = path.rpartition("-packages/")[2].partition("/")[0].partition(".")[0]
-            is_helper = package.endswith(("__mypyc", "_cffi_backend")) or package.startswith("_polars")
-            is_wrapped = package in ("h5py", "tables") or (
-                package in _WRAPPED_PACKAGES and observer.is_in_worker_process()
-            )
-            if not (is_wrapped or package in _WITHOUT_UNSEEN_FILES or is_helper):
-                yield package
+        if not isinstance(path, str) or "-packages/" not in path or not path.endswith(tuple(EXTENSION_SUFFIXES)):
+            continue
+        _, _, relative_path = path.rpartition("-packages/")
+        # The first part is the folder of a package, or a file such as `ujson.cpython-311-x86_64-linux-gnu.so`.
+        first_part, _, _ = relative_path.partition("/")
+        package, _, _ = first_part.partition(".")
+        if _may_open_unobserved(package):
+            yield package
 
 
-def _stamping(method: Callable[..., Any]) -> Callable[..., Any]:
+def _may_open_unobserved(package: str) -> bool:
+    if package in _WITHOUT_UNSEEN_FILES or package in _WRAPPED_IN_CLIENT:
+        return False
+    if package in _WRAPPED_PACKAGES and observer.is_in_worker_process():
+        return False
+    is_part_of_other_package = package.endswith(("__mypyc", "_cffi_backend")) or package.startswith("_polars")
+    return not is_part_of_other_package
+
+
+def _observed_flush(method: Callable[..., Any]) -> Callable[..., Any]:
+    """Wraps a method that flushes or closes a file, so that the task's open files are stamped afterwards."""
+
     @functools.wraps(method)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
         result = method(*args, **kwargs)
-        if (task := observer.running.get(main_thread.task_thread())) is not None:
+        task = observer.running.get(main_thread.task_thread())
+        if task is not None:
             with observer.Unobserved():
                 task.stamp_open_files()
         return result
@@ -88,12 +102,17 @@ def _stamping(method: Callable[..., Any]) -> Callable[..., Any]:
     return wrapper
 
 
-def _observed(function: Callable[..., Any], opens: Opens) -> Callable[..., Any]:
+def _observed_opener(function: Callable[..., Any], opens: Opens) -> Callable[..., Any]:
+    """Wraps a function that opens a file. `opens` says which of its arguments that is."""
+    mode_position = opens.position + 1
+
     @functools.wraps(function)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
         source = args[opens.position] if len(args) > opens.position else kwargs.get(opens.keyword)
-        mode = args[opens.position + 1] if len(args) > opens.position + 1 else kwargs.get("mode")
-        observing(_report, source, mode if opens.has_mode and isinstance(mode, str) else opens.mode)
+        mode = args[mode_position] if len(args) > mode_position else kwargs.get("mode")
+        if not opens.has_mode or not isinstance(mode, str):
+            mode = opens.mode
+        observing(_report_files, source, mode)
         result = function(*args, **kwargs)
         if getattr(function, "__module__", None) == "rasterio":
             _report_sidecars(result)
@@ -103,50 +122,68 @@ def _observed(function: Callable[..., Any], opens: Opens) -> Callable[..., Any]:
 
 
 def _report_sidecars(dataset: Any) -> None:
-    """GDAL also reads masks and the sources of a virtual raster."""
+    """Reports the other files that GDAL reads for a dataset, such as masks and the sources of a virtual raster."""
+    # The user's call has succeeded, and must not fail because its result cannot list its files.
     with contextlib.suppress(Exception):
         if not this_thread.is_busy and dataset.mode == "r":
-            observing(_report, dataset.files, "r")
+            observing(_report_files, dataset.files, "r")
 
 
-def _report(frame: types.FrameType, source: Any, mode: str) -> None:
-    for name in source if isinstance(source, (list, tuple)) else [source]:
-        if not isinstance(name, (str, bytes, os.PathLike)) or (isinstance(name, bytes) and b"\0" in name):
+def _report_files(frame: types.FrameType, source: Any, mode: str) -> None:
+    """Reports a path or URL, or a list of them. Other sources, such as open files and buffers, are ignored."""
+    names = source if isinstance(source, (list, tuple)) else [source]
+    for name in names:
+        if not isinstance(name, (str, bytes, os.PathLike)):
             continue
-        if "://" in (name := os.fsdecode(name).removeprefix("file://")) or name.startswith("/vsi"):
+        if isinstance(name, bytes) and b"\0" in name:
+            # No path has a null byte, so these are the contents of a file.
+            continue
+        name = os.fsdecode(name).removeprefix("file://")
+        # The paths of GDAL's virtual file systems, such as `/vsis3/`, are not local files.
+        if "://" in name or name.startswith("/vsi"):
             observer.report(frame, "escape", CONNECTION)
-        elif (path := resolve(os.path.expanduser(name))) is None:
             continue
-        elif mode == WRITES_FOLDER:
+        path = resolve(os.path.expanduser(name))
+        if path is None:
+            continue
+        if mode == WRITES_FOLDER:
             observer.report(frame, "refuse", "writes a dataset with PyArrow, whose files are unknown")
         elif not mode.startswith("r") or "+" in mode:
-            report_path(frame, "write", path, Operation.WRITE if mode[0] in "wx" else Operation.UPDATE)
+            operation = Operation.WRITE if mode[0] in "wx" else Operation.UPDATE
+            report_path(frame, "write", path, operation)
         elif "*" in path and not os.path.exists(path):
             _report_pattern(frame, path)
         else:
-            observer.report(frame, "read", (stamps.TREE if os.path.isdir(path) else stamps.CONTENTS) + path)
+            kind = stamps.TREE if os.path.isdir(path) else stamps.CONTENTS
+            observer.report(frame, "read", kind + path)
 
 
 def _report_pattern(frame: types.FrameType, pattern: str) -> None:
+    """Reports a read of the files that match a glob pattern."""
     folder, name = os.path.split(pattern)
     if "*" in folder:
-        return observer.report(frame, "read", stamps.TREE + os.path.dirname(pattern.partition("*")[0]))
+        fixed_start, _, _ = pattern.partition("*")
+        observer.report(frame, "read", stamps.TREE + os.path.dirname(fixed_start))
+        return
     observer.report(frame, "read", stamps.LISTING + folder)
-    _report(frame, glob.glob(os.path.join(glob.escape(folder), name)), "r")
+    matches = glob.glob(os.path.join(glob.escape(folder), name))
+    _report_files(frame, matches, "r")
 
 
 def _observed_file_cache(acquire: Callable[..., Any]) -> Callable[..., Any]:
-    """xarray keeps files open for later tasks."""
+    """Wraps xarray's cache of open files, through which a task may read a file that an earlier task has opened."""
 
     @functools.wraps(acquire)
     def acquire_observed(self: Any, *args: Any, **kwargs: Any) -> Any:
-        observing(_report, private_members.read_only_file_of(self), "r")
+        observing(_report_files, private_members.read_only_file_of(self), "r")
         return acquire(self, *args, **kwargs)
 
     return acquire_observed
 
 
 def _observed_setter(setter: Callable[..., Any]) -> Callable[..., Any]:
+    """Wraps a method that writes to a Zarr array. The audit hook sees only the files of a local store."""
+
     @functools.wraps(setter)
     def set_selection(array: Any, *args: Any, **kwargs: Any) -> Any:
         if type(array.store).__name__ not in _LOCAL_ZARR_STORES:

@@ -31,10 +31,12 @@ _UPDATE: Final = 23
 _ALTER_TABLE: Final = 26
 
 _PARAMETERS: Final = ("database", "timeout", "detect_types", "isolation_level", "check_same_thread")
+"""The first parameters of `sqlite3.connect`."""
 _EXCLUSIVE_POOLS: Final = ("NullPool", "QueuePool")
 
-_REPLACES: Final = re.compile(r"\s*(?:insert\s+or\s+)?replace\s+into\s([^(]*)", re.IGNORECASE)
-_ALTERS: Final = re.compile(r"\s*alter\s+table\s(.*?)\s(rename|drop|add)\s", re.IGNORECASE | re.DOTALL)
+# The authorizer tells neither `REPLACE` from `INSERT`, nor one kind of `ALTER TABLE` from another. The text does.
+_REPLACES: Final = re.compile(r"\s*(?:insert\s+or\s+)?replace\s+into\s(?P<table>[^(]*)", re.IGNORECASE)
+_ALTERS: Final = re.compile(r"\s*alter\s+table\s(?P<table>.*?)\s(?P<verb>rename|drop|add)\s", re.IGNORECASE | re.DOTALL)
 
 traced_paths: Final[set[str]] = set()
 """The real paths of the databases of finished tasks. Tracing costs a call for each row, and only these need it."""
@@ -48,13 +50,15 @@ def install() -> None:
 
 
 def path_of(name: Any) -> str | None:
-    """Takes the first argument of `connect`. `None` for a database without a file."""
-    name = os.fsdecode(name).removeprefix("file:").partition("?")[0]
-    return None if name in ("", ":memory:") else resolve(name)
+    """Returns the path for the first argument of `connect`, which may be a URI. None for a database without a file."""
+    path, _, _ = os.fsdecode(name).removeprefix("file:").partition("?")
+    if path in ("", ":memory:"):
+        return None
+    return resolve(path)
 
 
 class Connect:
-    """Like the built-in function, it is pickled by its name, and does not become a method in a class."""
+    """Wraps `sqlite3.connect`. Like the original, it is pickled by name, and does not become a method in a class."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
         functools.update_wrapper(self, function, updated=())
@@ -66,7 +70,7 @@ class Connect:
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         connection = self.function(*args, **kwargs)
         arguments = dict(zip(_PARAMETERS, args, strict=False)) | kwargs
-        observing(_watch, connection, arguments.get("database"), arguments.get("check_same_thread", True))
+        observing(_watch_connection, connection, arguments.get("database"), arguments.get("check_same_thread", True))
         return connection
 
 
@@ -79,7 +83,7 @@ def _is_for_exclusive_pool(frame: types.FrameType | None) -> bool:
     return False
 
 
-def _watch(frame: types.FrameType, connection: Any, name: Any, has_one_thread: object) -> None:
+def _watch_connection(frame: types.FrameType, connection: Any, name: Any, has_one_thread: object) -> None:
     path = path_of(name)
     library = sys.modules["sqlite3"]
     if path is None or not isinstance(connection, library.Connection):
@@ -93,12 +97,12 @@ def _watch(frame: types.FrameType, connection: Any, name: Any, has_one_thread: o
         if os.path.realpath(path) in traced_paths:
             library.Connection.set_trace_callback(connection, watcher.trace)
     except library.Error:
-        # The program's subclass has not opened it yet.
+        # The program's subclass of `Connection` has not opened the database yet.
         return
 
 
 class _ConnectionWatcher:
-    """That of one connection."""
+    """The callbacks of one connection."""
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -106,10 +110,16 @@ class _ConnectionWatcher:
         """The tables for which only a statement's text shows whether it keeps their rows."""
 
     def authorize(self, action: int, first: str, second: str, database: str | None, _trigger: str | None) -> int:
+        """Reports the table that a statement changes, and allows everything."""
         if action not in (_DELETE, _DROP_TABLE, _INSERT, _UPDATE, _ALTER_TABLE):
             return _OK
-        schema, table = (first, second.lower()) if action == _ALTER_TABLE else (database, first.lower())
-        if schema == "main" and not table.startswith("sqlite_"):
+        # The meaning of the two arguments depends on the action.
+        if action == _ALTER_TABLE:
+            database = first
+            table = second.lower()
+        else:
+            table = first.lower()
+        if database == "main" and not table.startswith("sqlite_"):
             keeps_rows = action in (_INSERT, _ALTER_TABLE)
             if keeps_rows:
                 self._undecided.add(table)
@@ -117,11 +127,16 @@ class _ConnectionWatcher:
         return _OK
 
     def trace(self, statement: str) -> None:
+        """Reports a table again if the statement's text shows that it does not keep the rows as they are."""
         match = _REPLACES.match(statement) or _ALTERS.match(statement)
-        if match is None or (match.re is _ALTERS and match[2].lower() == "add"):
+        if match is None:
+            return
+        if match.re is _ALTERS and match["verb"].lower() == "add":
             return
         for table in list(self._undecided):
-            if re.match(rf"\W*(main\W+)?{re.escape(table)}(?!\w)", match[1], re.IGNORECASE):
+            # The name may be quoted, and may follow that of the schema.
+            name_pattern = rf"\W*(main\W+)?{re.escape(table)}(?!\w)"
+            if re.match(name_pattern, match["table"], re.IGNORECASE):
                 self._undecided.remove(table)
                 observing(self._report, table, False)
 

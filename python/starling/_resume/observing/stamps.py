@@ -1,4 +1,9 @@
-"""Inputs and their stamps. An input is a kind, followed by a path or a name. Its stamp changes when it does."""
+"""Inputs and their stamps.
+
+The *key* of an input is its kind, followed by a path or a name, as in `r:/data/a.csv`. Its *stamp* is a string that
+changes when the input does. That of a regular file is `SIZE:MTIME_NS`, which is called its *status*, and may be
+followed by `:HASH`. Journals store keys and stamps, so both are part of the format.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +14,13 @@ import stat
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
+# The kinds of inputs.
+KIND_LENGTH: Final = 2
 CONTENTS: Final = "r:"
 STATUS: Final = "s:"
 """The size and the modification time of a file."""
 NAMED: Final = "n:"
-"""The same for a file that the task only names."""
+"""Like `STATUS`, for a file whose path is among a task's arguments or variables, but which it was not seen to open."""
 EXISTENCE: Final = "k:"
 LISTING: Final = "l:"
 TREE: Final = "t:"
@@ -31,17 +38,21 @@ DATABASE: Final = "d:"
 """A database of SQLite that the task has changed. Its stamp is the status afterwards, and invalidates no task."""
 PATH_KINDS: Final = (CONTENTS, STATUS, NAMED, EXISTENCE, LISTING, TREE, PREFIX)
 
+# The stamps that are not those of regular files.
 MISSING: Final = "missing"
 FOLDER: Final = "folder"
 SPECIAL: Final = "special"
 """A pipe, a socket or a device."""
 _FILE: Final = "file"
+"""The stamp of a file or a module of which only the existence matters."""
+
 SMALL_BYTES_MAX: Final = 64 * 1024
 """The contents of a file of up to this size are hashed, and are saved before a task overwrites it."""
 GUARD_BYTES: Final = 8
 _SAMPLE_BYTES: Final = 1024
+"""The stamp of a prefix has the hash of this many bytes at its end."""
 _stat: Final = os.stat
-"""The function before it is wrapped."""
+"""The original function, from before `hooks.install` wraps it."""
 
 
 class FileStamp(NamedTuple):
@@ -54,21 +65,26 @@ class FileStamp(NamedTuple):
 
     @classmethod
     def parse(cls, stamp: str) -> FileStamp | None:
+        """Returns None unless this is the stamp of a regular file."""
         size, _, rest = stamp.partition(":")
         mtime_ns, _, content_hash = rest.partition(":")
-        return cls(int(size), int(mtime_ns), content_hash) if mtime_ns.lstrip("-").isdigit() else None
+        # A time before 1970 is negative.
+        if not mtime_ns.lstrip("-").isdigit():
+            return None
+        return cls(int(size), int(mtime_ns), content_hash)
 
 
 def split(key: str) -> tuple[str, str]:
-    """The kind of an input, and its path or name."""
-    return key[:2], key[2:]
+    """Returns the kind of an input, and its path or name."""
+    return key[:KIND_LENGTH], key[KIND_LENGTH:]
 
 
 def take(key: str, like: str = "") -> str:
-    """The present stamp of an input in this process. That of a prefix has the size of the stamp `like`."""
+    """Returns the present stamp of an input in this process. For a prefix, the earlier stamp `like` gives the size."""
     kind, name = split(key)
     if kind == VARIABLE:
-        return MISSING if (value := os.environ.get(name)) is None else _hash(os.fsencode(value))
+        value = os.environ.get(name)
+        return MISSING if value is None else _hash(os.fsencode(value))
     if kind == MODULE:
         return MISSING if importlib.util.find_spec(name) is None else _FILE
     if kind == CODE:
@@ -86,11 +102,12 @@ def take(key: str, like: str = "") -> str:
 
 
 def take_all(keys: Iterable[str]) -> list[str]:
-    """A task."""
+    """Returns the present stamps of these inputs. The client runs this as a task, so pickles have its name."""
     return list(map(take, keys))
 
 
 def status(path: str) -> str:
+    """Returns the status of a regular file, or else `MISSING`, `FOLDER` or `SPECIAL`."""
     try:
         found = _stat(path)
     except (OSError, ValueError):
@@ -101,24 +118,28 @@ def status(path: str) -> str:
 
 
 def of_file(path: str) -> str:
-    """The status, and for a small file the hash of its contents."""
+    """Like `status`, but adds the hash of a small file's contents."""
     found = status(path)
-    if 0 <= size_in(found) <= SMALL_BYTES_MAX and (data := read_bytes(path, 0, SMALL_BYTES_MAX + 1)) is not None:
-        return f"{found}:{_hash(data)}"
+    if 0 <= size_in(found) <= SMALL_BYTES_MAX:
+        data = read_bytes(path, 0, SMALL_BYTES_MAX + 1)
+        if data is not None:
+            return f"{found}:{_hash(data)}"
     return found
 
 
 def of_output(path: str) -> str:
-    """The same, but a symbolic link has a stamp of its own."""
+    """Like `of_file`, but does not follow a symbolic link. The stamp of a link is the hash of where it points."""
     try:
-        return f"link {_hash(os.fsencode(os.readlink(path)))}"
+        target = os.fsencode(os.readlink(path))
     except (OSError, ValueError):
         return of_file(path)
+    return f"link {_hash(target)}"
 
 
 def of_database(path: str) -> dict[str, str]:
-    """The stamps of its files, by input. While another connection is open, a commit may change only the log."""
+    """Returns the stamps of the files of an SQLite database, by key."""
     found = {STATUS + path: status(path)}
+    # While another connection is open, a commit may change only the write-ahead log.
     log = status(f"{path}-wal")
     if size_in(log) > 0:
         found[f"{STATUS}{path}-wal"] = log
@@ -126,27 +147,32 @@ def of_database(path: str) -> dict[str, str]:
 
 
 def project(kind: str, stamp: str) -> str:
-    """The part of a file's stamp that an input of this kind depends on."""
+    """Returns the part of a file's stamp that an input of this kind depends on."""
     if size_in(stamp) < 0 or kind in (CONTENTS, TREE):
         return stamp
-    return _FILE if kind == EXISTENCE else ":".join(stamp.split(":")[:2])
+    if kind == EXISTENCE:
+        return _FILE
+    size_and_time = stamp.split(":")[:2]
+    return ":".join(size_and_time)
 
 
 def are_equal(first: str, second: str) -> bool:
-    """Small files are equal if their contents are."""
+    """True if two stamps are those of one version. For small files, only the contents count."""
     return first == second or version_in(first) == version_in(second)
 
 
 def version_in(stamp: str) -> str:
-    """The part of a stamp that `are_equal` compares."""
+    """Returns the part of a stamp that `are_equal` compares."""
     file = FileStamp.parse(stamp)
-    return file.content_hash if file is not None and file.content_hash else stamp
+    if file is not None and file.content_hash:
+        return file.content_hash
+    return stamp
 
 
 def size_in(stamp: str) -> int:
-    """-1 unless this is the stamp of a file."""
-    size, is_file, _ = stamp.partition(":")
-    return int(size) if is_file else -1
+    """Returns the size of a regular file, or -1 for any other stamp."""
+    size, colon, _ = stamp.partition(":")
+    return int(size) if colon else -1
 
 
 def mtime_ns_in(stamp: str) -> int:
@@ -154,22 +180,27 @@ def mtime_ns_in(stamp: str) -> int:
 
 
 def guard_of(path: str, stamp: str) -> bytes:
-    """A short name for this version of a file."""
-    return hashlib.sha256(os.fsencode(f"{project(STATUS, stamp)} {path}")).digest()[:GUARD_BYTES]
+    """Returns a short hash of a file's path and status, as in the guards of a save request."""
+    version = os.fsencode(f"{project(STATUS, stamp)} {path}")
+    return hashlib.sha256(version).digest()[:GUARD_BYTES]
 
 
 def of_listing(folder: str, added: Collection[str] = (), removed: Collection[str] = ()) -> str:
+    """Returns the stamp that a folder's listing would have with the names `added`, and without those `removed`."""
     try:
         names = set(os.listdir(folder))
     except (OSError, ValueError):
         if not added:
             return MISSING
         names = set()
-    return _hash(os.fsencode("/".join(sorted(names.union(added).difference(removed)))))
+    names.update(added)
+    names.difference_update(removed)
+    listing = "/".join(sorted(names))
+    return _hash(os.fsencode(listing))
 
 
 def of_tree(root: str, assumed: Mapping[str, str]) -> str:
-    """The stamp of all files below a folder, if those in `assumed` had that status."""
+    """Returns the stamp of all files below a folder. The statuses in `assumed` replace the real ones of their paths."""
     files = dict(_walk(root))
     for path, found in assumed.items():
         if path.startswith(f"{root}/"):
@@ -177,7 +208,8 @@ def of_tree(root: str, assumed: Mapping[str, str]) -> str:
             files.pop(name, None)
             if found not in (MISSING, FOLDER):
                 files[name] = found
-    return _hash(os.fsencode(repr(sorted(files.items()))))
+    listing = repr(sorted(files.items()))
+    return _hash(os.fsencode(listing))
 
 
 def of_source(text: str) -> str:
@@ -185,7 +217,9 @@ def of_source(text: str) -> str:
 
 
 def of_source_file(path: str) -> str:
-    if (data := read_bytes(path)) is None:
+    """Returns the stamp of a module's file. For Python source, it equals `of_source` of the text."""
+    data = read_bytes(path)
+    if data is None:
         return MISSING
     try:
         return of_source(importlib.util.decode_source(data))
@@ -194,7 +228,7 @@ def of_source_file(path: str) -> str:
 
 
 def read_bytes(path: str, offset: int = 0, count: int = -1) -> bytes | None:
-    """`None` if the file cannot be read."""
+    """Returns None if the file cannot be read."""
     try:
         with open(path, "rb") as file:
             file.seek(offset)
@@ -215,12 +249,17 @@ def sync_file(path: str) -> None:
 def _of_prefix(path: str, size: int) -> str:
     count = max(0, min(size, _SAMPLE_BYTES))
     sample = read_bytes(path, size - count, count)
-    return MISSING if sample is None or len(sample) < count else f"{size}:{_hash(sample)}"
+    if sample is None or len(sample) < count:
+        return MISSING
+    return f"{size}:{_hash(sample)}"
 
 
 def _walk(root: str) -> Iterator[tuple[str, str]]:
+    """Yields the relative path and the status of each file below a folder."""
     for parent, _, names in os.walk(root):
-        yield from ((os.path.relpath(path, root), status(path)) for path in (os.path.join(parent, it) for it in names))
+        for name in names:
+            path = os.path.join(parent, name)
+            yield os.path.relpath(path, root), status(path)
 
 
 def _hash(data: bytes) -> str:
