@@ -126,9 +126,8 @@ class FileTracker:
         url = files.folder.url
         self.omitted_calls.written_folders.add(url)
         if isinstance(files, NumberedFiles):
-            if url not in self._numbered_folders:
-                self._numbered_folders[url] = _NumberedFolder(files.folder, set())
-            self._numbered_folders[url].names.update(files.names)
+            numbered = self._numbered_folders.setdefault(url, _NumberedFolder(files.folder, set()))
+            numbered.names.update(files.names)
         members = list(self.targets.containing(url))
         if not any(target.is_recreated or target.pending_call for target, _ in members):
             self._check_in_place_write(files)
