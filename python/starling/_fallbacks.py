@@ -2,6 +2,10 @@
 
 Only code that has no effects may be optional, since the slow way repeats its work. It must not call a user's function,
 write, or submit a task.
+
+A fast path declines the inputs that it cannot handle by explicit checks. Any other error is a failure, and goes through
+this module: by `Attempt` if the fallback may raise for the same input, and otherwise by `optional`. Tasks of other
+releases use `DELIBERATE`, `Failure.of` and `Failure.report` through `_frames/tasks/fast_paths.py`, so those must stay.
 """
 
 from __future__ import annotations
@@ -64,6 +68,40 @@ class Failure(NamedTuple):
         message += f"\nResults are the same, but may take longer. To see the traceback, set {STRICT_VARIABLE}=1."
         if send_to_clients is None or not send_to_clients(subject, message):
             warnings.warn(message, OptimizationWarning, stacklevel=1)
+
+
+class Attempt:
+    """A context manager around a fast path. An error ends the block, and is kept until the fallback has succeeded.
+
+    If the fallback raises too, the input is at fault, and the program gets that error without a warning::
+
+        attempt = Attempt("the shortcut for sums")
+        with attempt:
+            return sum_quickly(values)
+        total = sum(values)
+        attempt.report_failure()
+        return total
+    """
+
+    def __init__(self, optimization: str, raises: tuple[type[Exception], ...] = ()) -> None:
+        """`raises` has further errors that pass through, since the fallback would only meet them again."""
+        self._optimization = optimization
+        self._raises = raises
+        self._failure: Failure | None = None
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _class: object, error: BaseException | None, _traceback: object) -> bool:
+        if not isinstance(error, Exception) or isinstance(error, DELIBERATE + self._raises):
+            return False
+        self._failure = Failure.of(self._optimization, error)
+        return True
+
+    def report_failure(self) -> None:
+        """Reports the error that has ended the block, if there was one."""
+        if self._failure is not None:
+            self._failure.report()
 
 
 @contextlib.contextmanager

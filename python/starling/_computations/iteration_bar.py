@@ -65,6 +65,7 @@ class IterationBar(Bar):
             self._unlisted.end("released")
         is_own_thread, self._thread = self._thread == threading.get_ident(), 0
         if self._has_drawn and is_own_thread and self._screen is not None:
+            # A finalizer has no caller to raise to, and the program may have closed or replaced its output.
             with contextlib.suppress(Exception):
                 self._screen.finish(None, None)
 

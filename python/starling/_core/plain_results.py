@@ -64,12 +64,14 @@ class _ExceptionParts:
 
 
 def _load_exception(pickled: bytes, text: str) -> BaseException:
+    # The pickle is a worker's input, and may be anything. If it cannot be rebuilt, the text serves instead.
     with contextlib.suppress(Exception):
         if isinstance(parts := plain_pickles.loads(pickled, _resolve), _ExceptionParts):
             return parts.assemble()
     # Classes from the user's script are pickled by value, and tblib installs its own reducer for all exceptions.
     if found := _FORMATTED_EXCEPTION.search(text):
         module, name, message = found.groups()
+        # The class may be unknown here, or may refuse these arguments. `TaskError` then carries the text.
         with contextlib.suppress(Exception):
             kind = _find_class(module or "__main__", name, "" if module else "builtins")
             return _ExceptionParts(kind, (message,) if message else (), {}).assemble()

@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from dask._task_spec import GraphNode, Task, convert_legacy_graph
 from dask.optimization import default_fused_keys_renamer
 
+from starling import _fallbacks
 from starling._dask_compat.flat_tasks import FlatTask, Pattern, flatten_task
 
 _IMMUTABLE_ARGUMENTS: Final = frozenset(("ArrayBlockIdDep", "ArrayChunkShapeDep", "ArraySliceDep", "BlockIndex"))
@@ -224,11 +225,10 @@ class BlockwiseLayer:
         layer, axes = copy.copy(self._layer), tuple(map(_Axis, range(len(self.shape))))
         layer.io_deps = {name: _VariableSource(functools.partial(_Variable, it)) for name, it in layer.io_deps.items()}
         layer.output_blocks, key = {axes}, (layer.output, *axes)
-        try:
+        example = None
+        # A later Dask may calculate with the indices, which are only symbols here.
+        with _fallbacks.optional("the patterns of blockwise layers"):
             example = flatten_task(layer[key])
-        except Exception:
-            # A later Dask may calculate with the indices.
-            return
         if example is None:
             return
         variables = {at: it for at, it in enumerate(example.literals) if type(it) is _Variable}

@@ -22,9 +22,14 @@ from starling._dask_compat.task_access import AccessFinder
 
 def lower_expression(expression: Any, keys: Any, has_retries: bool, laziness: Laziness) -> Lowered:
     """The tasks of an optimized expression."""
-    fused, keys = _fuse(expression, keys, has_retries)
+    fused = expression
+    fusion = _fallbacks.Attempt("the fusion of several data frames")
+    with fusion:
+        fused, keys = _fuse(expression, keys, has_retries)
     names, block_bytes = list(_layer_names(expression)), largest_block_bytes(expression)
-    return _materialize(fused, keys, laziness)._replace(layer_names=names, expression=fused, block_bytes=block_bytes)
+    lowered = _materialize(fused, keys, laziness)
+    fusion.report_failure()
+    return lowered._replace(layer_names=names, expression=fused, block_bytes=block_bytes)
 
 
 def lower_collections(
@@ -121,15 +126,12 @@ def _fuse(expression: Any, keys: Any, has_retries: bool) -> tuple[Any, Any]:
     frames = sys.modules.get("dask.dataframe.dask_expr._expr")
     if frames is None or type(expression) is not _ExprSequence:
         return expression, keys
-    try:
-        if not _may_fuse_steps(expression, has_retries):
-            return expression, keys
-        # Fuse all at once, or shared operations would be duplicated for each result.
-        fused = frames.optimize_blockwise_fusion(expression)
-        before, after = (list(flatten(each.__dask_keys__())) for each in (expression, fused))
-    except Exception:
-        # An expression that cannot be fused is computed as it is.
+    if not _may_fuse_steps(expression, has_retries):
         return expression, keys
+    # Fuse all at once, or shared operations would be duplicated for each result.
+    fused = frames.optimize_blockwise_fusion(expression)
+    before = list(flatten(expression.__dask_keys__()))
+    after = list(flatten(fused.__dask_keys__()))
     if len(before) != len(after):
         return expression, keys
     renamed = dict(zip(before, after, strict=True))

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 
 import pandas as pd
 
+from starling import _fallbacks
 from starling._dask_compat.frames import blocks_of, frame_from_blocks
 
 _KNOWN_OPTIONS: Final = {"how", "left_on", "right_on", "left_index", "right_index", "suffixes", "indicator"}
@@ -51,15 +52,17 @@ _is_unchanged: Final[dict[_Assumption, bool]] = {}
 
 def merge_meta(by_dask: Callable[[Any], Any], merge: Any) -> Any:
     """Returns the `meta` of a `Merge` expression. `by_dask` is Dask's own function for that."""
-    try:
+    prediction = None
+    attempt = _fallbacks.Attempt("the shortcut for the dtypes of a merge")
+    with attempt:
         prediction = _predict_meta(merge.left._meta, merge.right._meta, merge.kwargs)
-    except (AttributeError, ImportError, LookupError, TypeError, ValueError):
-        prediction = None
     if prediction is not None and all(map(_is_unchanged.get, prediction.assumptions)):
         return prediction.meta
     expected = by_dask(merge)
     if prediction is not None:
-        _record_verdict(prediction, expected)
+        with attempt:
+            _record_verdict(prediction, expected)
+    attempt.report_failure()
     return expected
 
 
@@ -74,8 +77,10 @@ def _record_verdict(prediction: _Prediction, expected: pd.DataFrame) -> None:
 
 def _predict_meta(left: Any, right: Any, options: dict[str, Any]) -> _Prediction | None:
     """Combines the `meta` of both sides. Returns None unless the merge is plain."""
+    if options.keys() != _KNOWN_OPTIONS:
+        return None
     how = options["how"]
-    if options.keys() != _KNOWN_OPTIONS or how not in ("inner", "left"):
+    if how not in ("inner", "left"):
         return None
     if not _is_plain_frame(left) or not _is_plain_frame(right):
         return None
@@ -87,7 +92,7 @@ def _predict_meta(left: Any, right: Any, options: dict[str, Any]) -> _Prediction
     index_names = {*left.index.names, *right.index.names}
     if not _keeps_columns(keys, left_dtypes, right_dtypes, index_names):
         return None
-    dtypes = {*left_dtypes.values(), *right_dtypes.values()}
+    dtypes = [*left_dtypes.values(), *right_dtypes.values()]
     # Equal categorical dtypes may have their categories in another order.
     if any(isinstance(dtype, pd.CategoricalDtype) for dtype in dtypes):
         return None
@@ -97,7 +102,7 @@ def _predict_meta(left: Any, right: Any, options: dict[str, Any]) -> _Prediction
         right = right.take(other_positions, axis=1)
     has_several_keys = len(keys.left) > 1
     assumptions = {_Assumption(how, "labels", (left.columns.dtype, right.columns.dtype, has_several_keys))}
-    for dtype in dtypes:
+    for dtype in set(dtypes):
         assumptions.add(_Assumption(how, "column", dtype))
     for key in keys.left:
         assumptions.add(_Assumption(how, "key", (left_dtypes[key], key in keys.shared)))
@@ -117,6 +122,8 @@ def _read_keys(options: dict[str, Any]) -> _MergeKeys | None:
         return None
     left_on = _as_list(options["left_on"])
     right_on = _as_list(options["right_on"])
+    if len(left_on) != len(right_on):
+        return None
     pairs = list(zip(left_on, right_on, strict=True))
     if not pairs or not all(type(key) is str for key in left_on + right_on):
         return None
@@ -140,6 +147,8 @@ def _keeps_columns(
     """True if all keys are columns, and pandas has no reason to convert or rename any column."""
     # pandas may take such a key for a level of the index.
     if not index_names.isdisjoint(keys.left + keys.right):
+        return False
+    if not left_dtypes.keys() >= set(keys.left) or not right_dtypes.keys() >= set(keys.right):
         return False
     # pandas may convert keys of different dtypes to a common one.
     for left_key, right_key in zip(keys.left, keys.right, strict=True):

@@ -20,10 +20,16 @@ from typing import Any, Final
 
 import numpy as np
 
+from starling import _fallbacks
+
 _INTERPRETED_ELEMENTS_MAX: Final = 1
 """Dask infers a dtype from an array with no element, or with one."""
 _PACKAGES: Final = ("llvmlite", "numba", "numbagg", "numpy")
 _DIGEST_FILE: Final = "sha256"
+
+
+class _CacheDeclined(Exception):
+    """The settings of this process leave no folder for the cache."""
 
 
 def guvectorize(numba: Any, *args: object, **options: object) -> Callable[[Any], object]:
@@ -57,8 +63,9 @@ def _compile(numba: Any, kernel: Any, args: tuple[object, ...], options: dict[st
         with _cache_in(numba, folder):
             return numba.guvectorize(*args, **(options | {"cache": True}))(kernel)
 
-    # A cache that cannot be used only costs time. If the fault is the kernel's, the last line raises it again.
-    with contextlib.suppress(Exception):
+    attempt = _fallbacks.Attempt("the cache of numbagg's kernels")
+    # A folder that is read-only, full or unsafe is no fault of the cache.
+    with attempt, contextlib.suppress(OSError, _CacheDeclined):
         entry = _find_root() / _name_entry(numba, kernel, [args, options])
         if _is_intact(entry):
             return compile_in(entry)
@@ -70,7 +77,9 @@ def _compile(numba: Any, kernel: Any, args: tuple[object, ...], options: dict[st
                 (staging / _DIGEST_FILE).write_bytes(_digest_files(staging, "*.nb?"))
                 staging.rename(entry)
         return compiled
-    return numba.guvectorize(*args, **options)(kernel)
+    compiled = numba.guvectorize(*args, **options)(kernel)
+    attempt.report_failure()
+    return compiled
 
 
 @contextlib.contextmanager
@@ -79,7 +88,7 @@ def _cache_in(numba: Any, folder: Path) -> Iterator[None]:
         # Otherwise a changed environment would reset the folder in the middle of the compilation.
         numba.config.reload_config()
         if getattr(numba.config, "CACHE_LOCATOR_CLASSES", ""):
-            raise LookupError("the user chooses where Numba caches")
+            raise _CacheDeclined("the user chooses where Numba caches")
         # Numba would fall back to a shared folder.
         tempfile.TemporaryFile(dir=folder).close()
         previous = numba.config.CACHE_DIR
@@ -91,7 +100,10 @@ def _cache_in(numba: Any, folder: Path) -> Iterator[None]:
 
 
 def _find_root() -> Path:
-    base = os.environ.get("NUMBA_CACHE_DIR") or os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache"
+    try:
+        base = os.environ.get("NUMBA_CACHE_DIR") or os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache"
+    except RuntimeError:
+        raise _CacheDeclined("the user has no home directory") from None
     root = Path(base, "starling-numba").absolute()
     root.mkdir(0o700, parents=True, exist_ok=True)
     status = root.stat()

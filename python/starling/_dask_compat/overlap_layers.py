@@ -9,6 +9,7 @@ import sys
 from collections.abc import Collection
 from typing import Any
 
+from starling import _fallbacks
 from starling._declines import note_decline
 
 
@@ -58,7 +59,7 @@ def _builds_the_tasks_of_dask() -> bool:
     """Compares a layer that has inner and outer blocks, and depths of each kind."""
     shape = 3, 2, 2, 1
     depths = {0: 1, 1: (0, 2), 2: 0, 3: 1}
-    try:
+    with _fallbacks.optional("the lazy lowering of map_overlap"):
         chunks = tuple((2,) * count for count in shape)
         layer_class = sys.modules["dask.layers"].ArrayOverlapLayer
         layer = layer_class(name="source", axes=depths, chunks=chunks, numblocks=shape, token="token")
@@ -66,5 +67,4 @@ def _builds_the_tasks_of_dask() -> bool:
         for index in itertools.product(*map(range, shape)):
             tasks.update(own.build_tasks((own.name, *index)))
         return tasks == dict(layer)
-    except Exception:
-        return False
+    return False

@@ -24,11 +24,14 @@ _ROWS_MIN: Final = 10_000
 def division_locations(
     by_dask: ByDask, seq: Any, npartitions: Any = None, chunksize: Any = None, *args: Any, **kwargs: Any
 ) -> Divisions:
-    with _fallbacks.optional("the divisions of from_pandas"):
+    attempt = _fallbacks.Attempt("the divisions of from_pandas")
+    with attempt:
         is_candidate = not args and not kwargs and _is_long_and_distinct(seq) and _agrees_with(by_dask)
         if is_candidate and (divisions := _from_boundaries(by_dask, seq, npartitions, chunksize)):
             return divisions
-    return by_dask(seq, npartitions, chunksize, *args, **kwargs)
+    divisions = by_dask(seq, npartitions, chunksize, *args, **kwargs)
+    attempt.report_failure()
+    return divisions
 
 
 def _is_long_and_distinct(labels: Any) -> bool:

@@ -6,7 +6,6 @@ filter that its optimizer pushes into the read, and the inspection for each call
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import glob
 import itertools
@@ -51,26 +50,35 @@ normalize_token.register(_DatasetInfo, lambda info: info.normalized)
 
 
 def tokenize_parquet_read(tokenize_all: Callable[[Any], Any], read: Any) -> Any:
-    with contextlib.suppress(AttributeError, LookupError):
+    """Wraps Dask's `__dask_tokenize__`, which returns the token that a read already has."""
+    # Dask's own inspection would only wait for the same error of the store again.
+    attempt = _fallbacks.Attempt("the cache of Parquet datasets", raises=(OSError,))
+    with attempt:
         if not read._determ_token and type(read).__name__ == "ReadParquetFSSpec":
-            info = read.operand("_dataset_info_cache") or _inspect(read)
-            if len(info["plan"]["parts"]) >= _PARTITIONS_MIN:
-                # The plan follows from the rest, under whose token Dask itself caches it.
-                operands = [item for item in read.operands if item is not info]
-                dataset = {name: value for name, value in info.items() if name != "plan"}
-                read._determ_token = tokenize(type(read).__name__, operands, dataset, ensure_deterministic=True)
-    return tokenize_all(read)
+            _prepare_token(read)
+    token = tokenize_all(read)
+    attempt.report_failure()
+    return token
+
+
+def _prepare_token(read: Any) -> None:
+    """Gives a read the description of its dataset, and a token if it has many partitions."""
+    info = read.operand("_dataset_info_cache") or _inspect(read)
+    if len(info["plan"]["parts"]) >= _PARTITIONS_MIN:
+        # The plan follows from the rest, under whose token Dask itself caches it.
+        operands = [item for item in read.operands if item is not info]
+        dataset = {name: value for name, value in info.items() if name != "plan"}
+        read._determ_token = tokenize(type(read).__name__, operands, dataset, ensure_deterministic=True)
 
 
 def _inspect(read: Any) -> _DatasetInfo:
     """Reuses the description of an earlier read with the same arguments, if no file has changed."""
     versions = _file_versions(read.path) if read.engine is ArrowDatasetEngine else {}
     known: list[_DatasetInfo] = []
-    with _fallbacks.optional("the cache of Parquet datasets"):
+    if versions:
         # The dtypes show pandas' options for strings, one of which warns when it is read.
         settings = dask.config.get("dataframe", None), repr(pd.Index([""]).dtype), pd.StringDtype().storage
-        if versions:
-            known = _descriptions(tokenize(read.operands, settings), frozenset(versions.items()))
+        known = _descriptions(tokenize(read.operands, settings), frozenset(versions.items()))
     info = known[0].with_own_meta() if known else _DatasetInfo(read._dataset_info)
     if versions and not known and type(info["fs"]) is LocalFileSystem and versions.keys() >= set(info["ds"].files):
         known.append(info.with_own_meta())

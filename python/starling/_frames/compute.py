@@ -46,7 +46,7 @@ from starling._frames.write.writing import ReadError
 from starling._graph.deferred_tasks import can_defer
 from starling._protocol.failure_kinds import FailureKind, classify
 from starling._settings.native import Mode, Settings, read_settings
-from starling.errors import NativeError, NativeWarning
+from starling.errors import NativeError, NativeWarning, StarlingError
 from starling.future import Future
 
 if TYPE_CHECKING:
@@ -57,6 +57,7 @@ outcomes: Final[Counter[str]] = Counter()
 """Counts computations by outcome: `native` (at least in part), `declined`, or `failed` (and fell back to tasks)."""
 
 _NEUTRAL_OPTIONS: Final = {"sync", "asynchronous", "optimize_graph", "traverse", "scheduler", "fuse"}
+_SPLITTING: Final = "the separate planning of several calls of to_parquet"
 
 
 def prepare() -> None:
@@ -97,7 +98,8 @@ def _compute_anew(
     costs, is_optimistic = _cost_model(roots), settings.mode is Mode.ON
     request = PlanRequest(roots, costs, is_result=True, is_optimistic=is_optimistic, inspector=FileInspector(client))
     results = []
-    for plan in _split_writes(request, options):
+    splitting = _fallbacks.Attempt(_SPLITTING)
+    for plan in _split_writes(request, options, splitting):
         remainder = _run(client, plan, settings, options)
         if isinstance(remainder, Remainder):
             results += remainder.compute(client, options)
@@ -107,6 +109,7 @@ def _compute_anew(
                 _compare(difference, results, compute_with_tasks(roots), roots)
         else:
             results += compute_with_tasks(plan.original_roots)
+    splitting.report_failure()
     return results
 
 
@@ -133,7 +136,8 @@ def rewrite(client: Client, collections: list[Any], options: Mapping[str, Any], 
         inspector=FileInspector(None if is_deferred else client),
     )
     results: list[Any] = []
-    for plan in _split_writes(request, options) if is_deferred else [Plan.empty(request)]:
+    splitting = _fallbacks.Attempt(_SPLITTING)
+    for plan in _split_writes(request, options, splitting) if is_deferred else [Plan.empty(request)]:
         with event_loop.blocking():
             remainder = _run(client, plan, settings, options, is_deferred)
         if remainder is None:
@@ -142,6 +146,7 @@ def rewrite(client: Client, collections: list[Any], options: Mapping[str, Any], 
         if settings.mode is Mode.COMPARE:
             _compare_partitions(client, remainder, roots)
         results += map(new_collection, remainder if is_persisted else without_gathering(remainder))
+    splitting.report_failure()
     return results
 
 
@@ -197,14 +202,17 @@ def _is_unavailable(client: Client, roots: list[Expr]) -> bool:
     return bool(reason)
 
 
-def _split_writes(request: PlanRequest, options: Mapping[str, Any]) -> list[Plan]:
-    """The plans of several calls of `to_parquet` that the engine can run one by one, or else one empty plan."""
+def _split_writes(request: PlanRequest, options: Mapping[str, Any], attempt: _fallbacks.Attempt) -> list[Plan]:
+    """The plans of several calls of `to_parquet` that the engine can run one by one, or else one empty plan.
+
+    `attempt` gets any failure, which the caller reports once the empty plan has succeeded.
+    """
     are_writes = len(request.roots) > 1 and all(operation_of(root) == "ToParquet" for root in request.roots)
     if are_writes:
         from starling._frames.run.separate_writes import plan_separate_writes
 
-        # The ordinary path reports errors.
-        with contextlib.suppress(Exception):
+        # Planning reads files, also by tasks. The empty plan meets an unreadable one again, and reports it.
+        with attempt, contextlib.suppress(OSError, ReadError, StarlingError):
             if not _find_obstacle(options) and (plans := plan_separate_writes(request)):
                 return plans
     return [Plan.empty(request)]

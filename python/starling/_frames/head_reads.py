@@ -14,7 +14,7 @@ from typing import Any, ClassVar, Final
 import pandas as pd
 from fsspec.implementations.local import LocalFileSystem
 
-from starling._dask_compat.expressions import Blockwise, BlockwiseIO, InternalsChanged, Task
+from starling._dask_compat.expressions import Blockwise, BlockwiseIO, Task
 from starling._dask_compat.frames import ArrowDatasetEngine, CsvRead, csv_read_of, is_csv_function, parquet_dataset
 from starling._dask_compat.nested_calls import find_calls, replace_calls
 from starling._dask_compat.parquet_reads import is_parquet_function, path_of_part
@@ -84,7 +84,7 @@ def shorten_reads(lowered: Expr, nbytes_min: int) -> Expr:
     for head in (step for step in steps if operation_of(step) == "BlockwiseHead"):
         try:
             heads[head._name] = head.substitute_parameters({"frame": _first_rows(head.frame, head.n, nbytes_min)})
-        except (Decline, InternalsChanged) as decline:
+        except Decline as decline:
             logger.debug("head reads whole partitions: %s", decline)
     return substitute([lowered], heads)[0] if heads else lowered
 

@@ -80,13 +80,18 @@ def prepare_engine() -> None:
     """Does the work of every first computation in advance, if the program has imported dask.dataframe."""
     if "dask.dataframe" not in sys.modules or task_context.current_slot():
         return
-    # The first computation reports any problem.
-    with contextlib.suppress(Exception):
-        if not releases.why_unsupported() and _is_engine_enabled():
-            from starling._frames import compute
+    try:
+        if releases.why_unsupported() or not _is_engine_enabled():
+            return
+    except ValueError:
+        # The first computation raises this error for the invalid setting.
+        return
+    # The probes write temporary files. If that is impossible, the first computation reports it.
+    with _fallbacks.optional("the warm-up of the SQL engine"), contextlib.suppress(OSError):
+        from starling._frames import compute
 
-            with _mark_planned():
-                compute.prepare()
+        with _mark_planned():
+            compute.prepare()
 
 
 @functools.cache

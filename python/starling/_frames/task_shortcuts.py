@@ -12,6 +12,7 @@ from typing import Any, Final
 import pandas as pd
 from dask.utils import M, apply
 
+from starling import _fallbacks
 from starling._dask_compat import frames
 from starling._dask_compat.expressions import DecomposableAggregation, ToDatetime, is_missing
 from starling._dask_compat.fused_tasks import replace_steps, with_call
@@ -51,11 +52,15 @@ def _replace_task(task: Task) -> Task:
 
 
 def _find_shortcut(task: Task) -> Callable[..., Any] | None:
-    if task.func is _PARSE_TIMES and task.kwargs.get("format"):
+    """A shortcut takes only the arguments that Dask itself passes. A program may call these functions with others."""
+    has_one_argument = len(task.args) == 1
+    if task.func is _PARSE_TIMES and has_one_argument and task.kwargs.get("format"):
         return parse_times
-    if task.func is M.sort_index and task.kwargs == {"kind": "stable"}:
+    if task.func is M.sort_index and has_one_argument and task.kwargs == {"kind": "stable"}:
         return shortcuts.sort_by_index
-    return shortcuts.slice_sorted if task.func is frames.boundary_slice and _slices_agree() else None
+    if task.func is frames.boundary_slice and len(task.args) == 4 and not task.kwargs and _slices_agree():
+        return shortcuts.slice_sorted
+    return None
 
 
 def _has_many_variances(task: Task) -> bool:
@@ -87,9 +92,7 @@ def _finalizers_agree() -> bool:
 
 def _agrees(shortcut: Callable[..., Any], original: Callable[..., Any], /, *args: Any, **kwargs: Any) -> bool:
     """The self-check: false if the installed Dask gives another result."""
-    try:
-        with probing("shortcut"):
-            result = shortcut(*args, **kwargs)
-            return result is not None and bool(result.equals(original(*args, **kwargs)))
-    except Exception:
-        return False
+    with _fallbacks.optional(f"the shortcut {shortcut.__name__}"), probing("shortcut"):
+        result = shortcut(*args, **kwargs)
+        return result is not None and bool(result.equals(original(*args, **kwargs)))
+    return False

@@ -33,6 +33,7 @@ class PickledException(NamedTuple):
 
 def dumps(error: BaseException, max_bytes: int) -> PickledException:
     """Pickles an exception into at most `max_bytes`. It cuts the largest arguments and attributes as far as needed."""
+    # The user's class may raise anything when it is pickled, loaded or printed. Its parts may still be sent.
     with contextlib.suppress(Exception):
         data = _dumps_within(error, max_bytes)
         loaded = pickle.loads(data)
@@ -40,6 +41,7 @@ def dumps(error: BaseException, max_bytes: int) -> PickledException:
         if isinstance(loaded, BaseException) and (not has_constructor or str(loaded) == str(error)):
             # A class's own `__reduce__` may leave out the notes.
             return PickledException(data, [note for note in notes_of(error) if note not in notes_of(loaded)])
+    # Nothing may replace the user's exception. Without a pickle, the client still gets its text.
     with contextlib.suppress(Exception):
         return _dumps_by_parts(error, max_bytes)
     return PickledException(b"", [])

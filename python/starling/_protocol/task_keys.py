@@ -113,6 +113,7 @@ def with_key(pieces: list[Buffer], key: Any, options: bytes, is_observed: bool) 
 
 def _dumps(key: Any, options: bytes) -> bytes:
     """A pickle that names no class. A worker may not have it, and the sampling thread must import nothing."""
+    # A key may hold any object of the user, whose pickling may raise anything. It is then sent as its `repr`.
     with contextlib.suppress(Exception):
         if pickle.STACK_GLOBAL not in (body := pickle.dumps((key, options), 5)):
             return body

@@ -82,6 +82,7 @@ def _parts_of_call(call: Call, name_of: Callable[[Any], str]) -> Iterator[_Part]
 
 
 def _positional_names(function: Any) -> list[str]:
+    # The names only improve an error message, and a callable may raise anything when it is inspected.
     with contextlib.suppress(Exception):
         kinds = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
         return [name for name, parameter in inspect.signature(function).parameters.items() if parameter.kind in kinds]

@@ -51,5 +51,6 @@ def _clean_up() -> None:
     run_exit_handlers()
     # When collecting a cycle, it may close a raw file before flushing the buffer that wraps it.
     for file in (each for each in gc.get_objects() if issubclass(type(each), _BUFFERED)):
+        # A file may be closed, or wrap any object of the user. The other files must still be flushed.
         with contextlib.suppress(Exception):
             file.flush()

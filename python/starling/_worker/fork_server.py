@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
-from starling import _os
+from starling import _fallbacks, _os
 from starling._code import outdated_forks
 from starling._worker.fork_hazards import reseed_global_generators
 from starling._worker.fork_imports import ForkImports
@@ -51,8 +51,12 @@ def serve(node: socket.socket) -> socket.socket:
             os._exit(0)
         fcntl.fcntl(node, fcntl.F_SETFL, flags)
         node.sendall(b"\1")
-    except Exception:
+    except OSError:
         # The kernel is too old, or the node has exited.
+        os._exit(0)
+    except Exception as error:
+        # This process has no clients, so the warning goes to the node's output.
+        _fallbacks.Failure.of("the fork server", error).report()
         os._exit(0)
     slot_socket = _Server(node, imports).run()
     outdated_forks.snapshot = imports.snapshot

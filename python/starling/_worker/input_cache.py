@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from starling import _os, errors
+from starling import _fallbacks, _os
 from starling._core import task_context
 from starling._protocol import bundle_format, call_format, fresh_lists, read_only, wire
 from starling._protocol.wire import Buffer, Value
@@ -167,6 +167,7 @@ def _should_plan(entry: _Entry, pieces: Sequence[Buffer]) -> bool:
 def _keep(value: Value, entry: _Entry, holder: list[Any], pieces: Sequence[Buffer], marked: list[Any]) -> None:
     """Tries to keep the object in `holder` as the original, and then replaces it there by a copy."""
     from starling._worker.cloning import buffers, planner
+    from starling._worker.cloning.kinds import NotClonableError
 
     entry.plan_after = math.inf
     try:
@@ -182,9 +183,14 @@ def _keep(value: Value, entry: _Entry, holder: list[Any], pieces: Sequence[Buffe
     except TimeoutError:
         entry.plan_after = 2 * entry.load_seconds
         return
-    except errors.FutureCancelledError:
+    except (NotClonableError, MemoryError, RecursionError):
+        # The planner is recursive, so a value may be nested too deeply for it.
+        return
+    except _fallbacks.DELIBERATE:
         raise
-    except Exception:
+    except Exception as error:
+        # The value has been loaded, so the task runs as it would without the cache.
+        _fallbacks.Failure.of("the cache of inputs", error).report()
         return
     is_faster = bool(marked) or (time.thread_time() - started) * _SPEEDUP_MIN < entry.fastest_load
     # The code that loads a value may have written to its buffers.

@@ -270,7 +270,7 @@ def run_hook(name, self):
 @pytest.mark.filterwarnings("ignore:Implicitly cleaning up")
 @pytest.mark.parametrize("name", HOOKS)
 def test_what_a_copy_would_not_reproduce_is_declined(name):
-    with pytest.raises((NotClonableError, TypeError)):
+    with pytest.raises(NotClonableError):
         Serialized(Hooked(functools.partial(run_hook, name))).plan()
 
 

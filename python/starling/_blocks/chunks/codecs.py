@@ -64,6 +64,9 @@ def decode(filters: Sequence[Filter], stored: Stored, target: Bytes) -> None:
                 data = _as_bytes(step.codec.decode(data))
     except (Declined, FutureCancelledError, MemoryError, Warning):
         raise
+    except (AttributeError, ImportError, NameError, TypeError):
+        # These come from a changed library and not from the data, so the rule must count as failed.
+        raise
     except Exception as error:
         # Each codec has its own errors.
         raise Declined(DAMAGED) from error

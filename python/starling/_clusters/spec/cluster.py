@@ -262,6 +262,7 @@ class SpecCluster(Cluster):
         except Exception as error:
             self._scaler.start_error = error
             self._failed.add(name)
+            # A worker that has not started may not close either. The error of its start is the one to raise.
             with contextlib.suppress(Exception):
                 await self._close_worker(name)
             raise

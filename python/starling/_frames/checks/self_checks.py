@@ -147,6 +147,7 @@ def _successors() -> dict[Any, str]:
     """Maps the classes that Dask now builds for the probes of removed classes to the removed names."""
     successors = {}
     for name in _missing_operations():
+        # A changed Dask may fail in any way. The class then has no successor, and `find_change` reports it as missing.
         with contextlib.suppress(Exception), probing("successors"), PROBES[name].build() as expr:
             new = (cls for cls in map(type, expr.walk()) if _declared_operation(cls)[1])
             successors[next(cls for cls in new if cls.__name__ != "FromPandas")] = name

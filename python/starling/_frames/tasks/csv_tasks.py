@@ -6,13 +6,13 @@ effect. Only the values of the other columns are no longer checked.
 
 from __future__ import annotations
 
-import contextlib
 import functools
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from typing import IO, Any, Final
 
 import numpy as np
 import pandas as pd
+import pyarrow as pa
 from fsspec.implementations.local import LocalFileSystem
 
 from starling._dask_compat.expressions import InternalsChanged, Task
@@ -20,10 +20,12 @@ from starling._dask_compat.frames import CsvRead, csv_read_of, csv_task_function
 from starling._dask_compat.fused_tasks import replace_steps, with_call
 from starling._dask_compat.graphs import Graph, GraphNode, Lowered
 from starling._dask_compat.nested_calls import find_calls, replace_calls
+from starling._declines import note_decline
 from starling._frames.checks import pandas_quirks
 from starling._frames.checks.self_checks import find_signature_change
 from starling._frames.expressions import walk
 from starling._frames.settings import has_journal
+from starling._frames.tasks.fast_paths import run_fast_path
 from starling._frames.tasks.file_inspection import CLIENT_FILES_MAX
 from starling._protocol.portable_functions import PortableFunction
 from starling._settings.native import Mode, read_settings
@@ -103,7 +105,7 @@ def group_calls(nodes: Iterable[GraphNode]) -> list[list[Task]]:
 
 def _narrow_calls(calls: list[Task]) -> list[Task] | None:
     """Returns a replacement for each call of one group, or None to keep them."""
-    with contextlib.suppress(OSError, InternalsChanged):
+    try:
         read = csv_read_of(calls[0].func, (call.args for call in calls))
         columns = calls[0].kwargs.get("columns")
         if type(columns) is not list or find_signature_change("FromMapProjectable"):
@@ -111,6 +113,10 @@ def _narrow_calls(calls: list[Task]) -> list[Task] | None:
         function = block_reader(read, columns)
         if function is not read.function and csv_bytes(read) >= read_settings().nbytes_min:
             return [with_call(call, function, *call.args) for call in calls]
+    except InternalsChanged:
+        note_decline("the tasks of read_csv have an unknown structure", calls[0].key)
+    except OSError:
+        note_decline("the size of a file is unknown", calls[0].key)
     return None
 
 
@@ -253,32 +259,65 @@ def parse_columns(
 
     `changes` has the options that skip those columns. `dates` has the columns that `_parse_dates` may parse.
     """
-    # Whatever fails here, the unchanged call gives pandas' own result or error.
-    with contextlib.suppress(Exception):
-        narrow_options = options | changes
-        slow_dates = _find_slow_dates(reader, text, narrow_options, dates) if dates else []
-        if slow_dates:
-            narrow_options["dtype"] = narrow_options["dtype"] | dict.fromkeys(slow_dates, "str")
-            all_dates = narrow_options["parse_dates"]
-            narrow_options["parse_dates"] = [label for label in all_dates if label not in slow_dates]
-        frame = reader(text, **narrow_options)
-        # If the first row has too many fields, pandas takes some as the index, and confuses the dtypes.
-        if isinstance(frame.index, pd.RangeIndex):
-            frame = frame.drop(columns=skipped, errors="ignore")
-            for label in slow_dates:
-                frame[label] = _parse_dates(frame[label], options)
-            return frame
-    text.seek(0)
-    return reader(text, **options)
+
+    def parse_all_columns() -> pd.DataFrame:
+        text.seek(0)
+        return reader(text, **options)
+
+    return run_fast_path(
+        "the skipping of unneeded columns of CSV",
+        lambda: _parse_needed_columns(reader, options | changes, skipped, dates, text),
+        parse_all_columns,
+    )
+
+
+@PortableFunction
+def _parse_needed_columns(
+    reader: Callable[..., pd.DataFrame],
+    options: dict[str, Any],
+    skipped: list[Hashable],
+    dates: list[Hashable],
+    text: IO[bytes],
+) -> pd.DataFrame | None:
+    """Parses the text with the options that skip columns. Returns None to decline an irregular block."""
+    slow_dates = _find_slow_dates(reader, text, options, dates) if dates else []
+    if slow_dates is None:
+        return None
+    if slow_dates:
+        other_dates = [label for label in options["parse_dates"] if label not in slow_dates]
+        dtypes = options["dtype"] | dict.fromkeys(slow_dates, "str")
+        options = options | {"dtype": dtypes, "parse_dates": other_dates}
+    try:
+        frame = reader(text, **options)
+    except pa.ArrowKeyError:
+        # This file lacks a column in the `usecols` of the pyarrow engine.
+        return None
+    # If the first row has too many fields, pandas takes some as the index, and confuses the dtypes.
+    if not isinstance(frame.index, pd.RangeIndex):
+        return None
+    frame = frame.drop(columns=skipped, errors="ignore")
+    for label in slow_dates:
+        times = _parse_dates(frame[label], options)
+        if times is None:
+            return None
+        frame[label] = times
+    return frame
 
 
 @PortableFunction
 def _find_slow_dates(
     reader: Callable[..., pd.DataFrame], text: IO[bytes], options: dict[str, Any], dates: list[Hashable]
-) -> list[Hashable]:
-    """The columns among `dates` whose first values are not in ISO 8601, for which pandas has a fast parser."""
+) -> list[Hashable] | None:
+    """The columns among `dates` whose first values are not in ISO 8601, for which pandas has a fast parser.
+
+    Returns None if those columns cannot be read alone.
+    """
     as_strings = {"dtype": "str", "usecols": dates, "parse_dates": False, "nrows": _DATE_SAMPLE_ROWS}
-    sample = reader(text, **options | as_strings)
+    try:
+        sample = reader(text, **options | as_strings)
+    except ValueError:
+        # pandas refuses `usecols` if the rows have other fields than the header or the option `names`.
+        return None
     text.seek(0)
     slow_dates = []
     for label in dates:
@@ -289,15 +328,23 @@ def _find_slow_dates(
 
 
 @PortableFunction
-def _parse_dates(strings: pd.Series, options: dict[str, Any]) -> np.ndarray:
-    """Parses a column of dates as `read_csv` does with these options, but each distinct string only once."""
+def _parse_dates(strings: pd.Series, options: dict[str, Any]) -> np.ndarray | None:
+    """Parses a column of dates as `read_csv` does with these options, but each distinct string only once.
+
+    Returns None unless all strings have one format, and no time zone.
+    """
     # `factorize` keeps the order of the strings. That matters, since pandas infers the format from the first.
     codes, distinct = pd.factorize(strings)
     date_format = options.get("date_format")
     if isinstance(date_format, dict):
         date_format = date_format.get(strings.name)
-    times = pd.to_datetime(np.asarray(distinct, object), format=date_format, dayfirst=options.get("dayfirst", False))
-    if times.tz is not None:
-        raise ValueError("Dask's sample has no time zone")
+    is_day_first = options.get("dayfirst", False)
+    try:
+        times = pd.to_datetime(np.asarray(distinct, object), format=date_format, dayfirst=is_day_first)
+    except ValueError:
+        return None
+    # Dask's sample has no time zone. For several zones, pandas 2 returns an index of objects.
+    if not isinstance(times, pd.DatetimeIndex) or times.tz is not None:
+        return None
     # A missing string has the code -1, which `allow_fill` turns into NaT.
     return np.asarray(times.array.take(codes, allow_fill=True))

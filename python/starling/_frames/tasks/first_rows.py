@@ -1,12 +1,11 @@
 """Tasks that read only the first rows of a partition, for `head`.
 
 Each gives Dask's own reader a short copy of the file. It calls Dask's unchanged task instead wherever the later rows
-could change a value or a dtype, and after any exception.
+could change a value or a dtype. A function that returns None has declined in this way.
 """
 
 from __future__ import annotations
 
-import contextlib
 import copy
 import io
 import json
@@ -23,6 +22,7 @@ from pandas.api.types import infer_dtype
 
 from starling._dask_compat.parquet_reads import read_from
 from starling._frames.dtypes import index_dtypes, is_numpy
+from starling._frames.tasks.fast_paths import run_fast_path
 from starling._protocol.portable_functions import PortableFunction
 
 PREFIX_BYTES: Final = 2**18
@@ -33,7 +33,7 @@ _BUFFER_BYTES: Final = 2**16
 @PortableFunction
 def read_csv_rows(
     read_block: Callable[..., pd.DataFrame],
-    parse: Callable[..., pd.DataFrame],
+    parse: Callable[..., pd.DataFrame | None],
     file: Any,
     whole_block: Callable[[], bytes],
     part: Any,
@@ -43,56 +43,130 @@ def read_csv_rows(
     # A worker of an earlier release lacks this module.
     if file_copies := sys.modules.get("starling._dask_compat.file_copies"):
         file_copies.check_range(file, 0)
-    with contextlib.suppress(Exception):
-        with copy.copy(file) as stream:
-            text = stream.read(PREFIX_BYTES)
-        return read_block(text[: text.rindex(b"\n") + 1], part, columns=columns, reader=parse)
-    return read_block(whole_block(), part, columns=columns)
+    return run_fast_path(
+        "the short read of CSV for head",
+        lambda: _read_csv_prefix(read_block, parse, file, part, columns),
+        lambda: read_block(whole_block(), part, columns=columns),
+    )
 
 
 @PortableFunction
-def parse_first_rows(reader: Any, count: int, inferred: dict[Any, Any], text: Any, /, **options: Any) -> pd.DataFrame:
-    """Raises unless the text has `count` rows, and they alone give these columns the dtypes of Dask's sample."""
-    rows = reader(text, nrows=count, **options)
+def _read_csv_prefix(
+    read_block: Callable[..., pd.DataFrame],
+    parse: Callable[..., pd.DataFrame | None],
+    file: Any,
+    part: Any,
+    columns: list[Any],
+) -> pd.DataFrame | None:
+    """Gives Dask's function the complete lines among the first bytes of the file."""
+    try:
+        with copy.copy(file) as stream:
+            prefix = stream.read(PREFIX_BYTES)
+    except OSError:
+        # The fault is the store's. If it lasts, Dask's own read raises it.
+        return None
+    complete_lines = prefix[: prefix.rfind(b"\n") + 1]
+    if not complete_lines:
+        return None
+
+    class Declined(Exception):
+        """Carries the parser's decline through Dask's function. It is local, since older workers lack our classes."""
+
+    def parse_or_decline(text: Any, /, **options: Any) -> pd.DataFrame:
+        rows = parse(text, **options)
+        if rows is None:
+            raise Declined
+        return rows
+
+    try:
+        return read_block(complete_lines, part, columns=columns, reader=parse_or_decline)
+    except Declined:
+        return None
+
+
+@PortableFunction
+def parse_first_rows(
+    reader: Any, count: int, inferred: dict[Any, Any], text: Any, /, **options: Any
+) -> pd.DataFrame | None:
+    """Declines unless the text has `count` rows, and they alone give the `inferred` dtypes of Dask's sample."""
+    try:
+        rows = reader(text, nrows=count, **options)
+    except (pd.errors.EmptyDataError, pd.errors.ParserError):
+        # The prefix may end before the header, or within a quoted field.
+        return None
     if len(rows) != count or not isinstance(rows.index, pd.RangeIndex):
-        raise ValueError("the first rows are irregular")
+        return None
     for label, dtype in inferred.items():
+        # The sample has the header of the first file, and this may be another one.
+        if label not in rows.columns:
+            return None
         is_widened = rows[label].dtype == np.int64 and dtype == np.float64
         if rows[label].dtype != dtype and not is_widened:
-            raise ValueError("the first rows have another dtype")
+            return None
+        # Later rows decide the types of any other objects.
         if dtype == np.dtype(object) and infer_dtype(rows[label]) != "string":
-            raise ValueError("later rows decide the types of these objects")
+            return None
     if dates := [label for label, dtype in inferred.items() if dtype.kind == "M"]:
         # After a later value in another format, Dask parses each one anew, and may swap the day and the month.
         text.seek(0)
         spelled = reader(text, nrows=count, **options | {"dtype": "str", "parse_dates": False})
-        for label in dates:
-            pd.to_datetime(spelled[label], format="ISO8601")
+        if not all(_has_iso_dates(spelled, label) for label in dates):
+            return None
     return rows
+
+
+@PortableFunction
+def _has_iso_dates(spelled: pd.DataFrame, label: Any) -> bool:
+    """True if this column of strings has only dates in ISO 8601."""
+    # pandas 2 can combine several columns of the file into one column of dates.
+    if label not in spelled.columns:
+        return False
+    try:
+        pd.to_datetime(spelled[label], format="ISO8601")
+    except ValueError:
+        return False
+    return True
 
 
 @PortableFunction
 def read_parquet_rows(reader: Any, count: int, partition_names: list[str], part: Any) -> pd.DataFrame:
     """`reader` is Dask's function for a part, which has no filters."""
-    with contextlib.suppress(Exception):
-        path, groups, keys = part["piece"]
-        with reader.fs.open(path, "rb") as stream:
-            file = pq.ParquetFile(stream, buffer_size=_BUFFER_BYTES, pre_buffer=False)
-            groups = list(range(file.num_row_groups) if groups in (None, [None]) else groups)
-            table = _first_rows(file, groups, list(reader.columns), count)
-        rows = read_from(_with_one_file(table), reader, {**part, "piece": (path, None, keys)})
-        if len(rows) != count:
-            raise ValueError("a copy without columns has no rows")
-        _require_final_dtypes(rows.drop(columns=partition_names, errors="ignore"), table, file.metadata, groups)
-        return rows
-    return reader(part)
+    return run_fast_path(
+        "the short read of Parquet for head",
+        lambda: _read_first_batch(reader, count, partition_names, part),
+        lambda: reader(part),
+    )
 
 
 @PortableFunction
-def _first_rows(file: pq.ParquetFile, groups: list[int], columns: list[str], count: int) -> pa.Table:
-    batch = next(file.iter_batches(count, groups, columns, use_threads=False, use_pandas_metadata=True))
-    if len(batch) < count:
-        raise ValueError("the first row group is too short")
+def _read_first_batch(reader: Any, count: int, partition_names: list[str], part: Any) -> pd.DataFrame | None:
+    """Gives Dask's function a file in memory that has only the first rows of the part."""
+    path, groups, keys = part["piece"]
+    with reader.fs.open(path, "rb") as stream:
+        file = pq.ParquetFile(stream, buffer_size=_BUFFER_BYTES, pre_buffer=False)
+        groups = list(range(file.num_row_groups) if groups in (None, [None]) else groups)
+        table = _first_rows(file, groups, list(reader.columns), count)
+    if table is None or not _has_simple_types(table.schema):
+        return None
+    filesystem = _with_one_file(table)
+    if filesystem is None:
+        return None
+    rows = read_from(filesystem, reader, {**part, "piece": (path, None, keys)})
+    # A copy without columns has no rows.
+    if len(rows) != count:
+        return None
+    stored_rows = rows.drop(columns=partition_names, errors="ignore")
+    return rows if _has_final_dtypes(stored_rows, table, file.metadata, groups) else None
+
+
+@PortableFunction
+def _first_rows(file: pq.ParquetFile, groups: list[int], columns: list[str], count: int) -> pa.Table | None:
+    """Declines unless the first batch of these row groups has `count` rows."""
+    if not groups:
+        return None
+    batch = next(file.iter_batches(count, groups, columns, use_threads=False, use_pandas_metadata=True), None)
+    if batch is None or len(batch) < count:
+        return None
     metadata = dict(file.schema_arrow.metadata or {})
     if b"pandas" in metadata:
         # pyarrow restores a RangeIndex only if it has the length of the table.
@@ -106,11 +180,20 @@ def _first_rows(file: pq.ParquetFile, groups: list[int], columns: list[str], cou
 
 
 @PortableFunction
-def _with_one_file(table: pa.Table) -> AbstractFileSystem:
-    """A file system that has this table at every path."""
+def _has_simple_types(schema: pa.Schema) -> bool:
+    """False for nested, dictionary and extension types. Later rows may change how pandas converts those."""
+    for field in schema:
+        if field.type.num_fields or pa.types.is_dictionary(field.type) or isinstance(field.type, pa.BaseExtensionType):
+            return False
+    return True
+
+
+@PortableFunction
+def _with_one_file(table: pa.Table) -> AbstractFileSystem | None:
+    """A file system that has this table at every path. Declines if the copy would have other types."""
     pq.write_table(table, file := io.BytesIO(), compression=None)
     if pq.read_schema(file) != table.schema:
-        raise ValueError("the copy has other types")
+        return None
     content = file.getvalue()
 
     class OneFile(AbstractFileSystem):  # type: ignore[misc]
@@ -126,14 +209,12 @@ def _with_one_file(table: pa.Table) -> AbstractFileSystem:
 
 
 @PortableFunction
-def _require_final_dtypes(rows: pd.DataFrame, table: pa.Table, footer: pq.FileMetaData, groups: list[int]) -> None:
-    """Raises if later rows could add categories, or have nulls that turn integers or booleans into another dtype."""
+def _has_final_dtypes(rows: pd.DataFrame, table: pa.Table, footer: pq.FileMetaData, groups: list[int]) -> bool:
+    """False if later rows could add categories, or have nulls that turn integers or booleans into another dtype."""
     if any(isinstance(dtype, pd.CategoricalDtype) for dtype in (*rows.dtypes, *index_dtypes(rows.index))):
-        raise ValueError("later rows may have more categories")
+        return False
     positions = {footer.schema.column(i).path: i for i in range(footer.num_columns)}
     for field in table.schema:
-        if field.type.num_fields or pa.types.is_dictionary(field.type) or isinstance(field.type, pa.BaseExtensionType):
-            raise ValueError("later rows may change how pandas converts this type")
         if field.name in rows.columns:
             may_change = is_numpy(dtype := rows[field.name].dtype) and dtype.kind in "iub"
         else:
@@ -142,4 +223,5 @@ def _require_final_dtypes(rows: pd.DataFrame, table: pa.Table, footer: pq.FileMe
             for number in groups:
                 statistics = footer.row_group(number).column(positions[field.name]).statistics
                 if statistics is None or not statistics.has_null_count or statistics.null_count:
-                    raise ValueError("later rows may have nulls")
+                    return False
+    return True

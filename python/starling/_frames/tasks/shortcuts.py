@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 from collections.abc import Callable, Sequence
 from typing import Any, Final
@@ -10,6 +9,7 @@ from typing import Any, Final
 import numpy as np
 import pandas as pd
 
+from starling._frames.tasks.fast_paths import run_fast_path
 from starling._protocol.portable_functions import PortableFunction
 
 _GROUPS_MAX: Final = 1_000_000
@@ -18,11 +18,10 @@ _GROUPS_MAX: Final = 1_000_000
 
 @PortableFunction
 def call_shortcut(shortcut: Callable[..., Any], original: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    """Any error comes from the original."""
-    with contextlib.suppress(Exception):
-        if (result := shortcut(*args, **kwargs)) is not None:
-            return result
-    return original(*args, **kwargs)
+    """Calls `original` if `shortcut` declines or fails. So any error that the program gets is the original's."""
+    return run_fast_path(
+        f"the shortcut {shortcut.__name__}", lambda: shortcut(*args, **kwargs), lambda: original(*args, **kwargs)
+    )
 
 
 @PortableFunction
@@ -73,11 +72,15 @@ def _integer_keys(rows: Any) -> np.ndarray | None:
 def _integer_key(label: Any, index: pd.Index) -> np.int64 | None:
     """A label on the scale of :func:`_integer_keys`, if it has an exact value there."""
     if type(index) is not pd.DatetimeIndex:
-        return np.int64(label) if type(label) in (int, np.int64) else None
+        is_int64 = type(label) in (int, np.int64) and -(2**63) <= int(label) < 2**63
+        return np.int64(label) if is_int64 else None
     # With pytz, each offset of a zone has its own object.
     if type(label) is not pd.Timestamp or str(label.tz) != str(index.tz):
         return None
-    rounded = label.as_unit(index.unit)
+    try:
+        rounded = label.as_unit(index.unit)
+    except pd.errors.OutOfBoundsDatetime:
+        return None
     return np.int64(rounded.asm8.view(np.int64)) if rounded == label else None
 
 

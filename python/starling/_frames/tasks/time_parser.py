@@ -47,7 +47,11 @@ def parse_times(strings: Any, **options: Any) -> pd.Series | None:
         return None
     if len(strings) < _ROWS_MIN * (_ISO_FACTOR if options["format"].startswith("%Y") else 1):
         return None
-    array = pa.array(strings.array)
+    try:
+        array = pa.array(strings.array)
+    except UnicodeEncodeError:
+        # A string of Python may have a lone surrogate, which Arrow cannot store.
+        return None
     rows = np.flatnonzero(array.is_valid())
     if (text := _byte_columns(array.drop_null())) is None:
         return None

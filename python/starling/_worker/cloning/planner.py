@@ -16,6 +16,7 @@ import io
 import itertools
 import operator
 import pickle
+import pickle
 import sys
 import threading
 import time
@@ -341,7 +342,11 @@ class _Planner:
     def _add_reduced(self, number: int, value: Any, _: bool) -> None:
         cls = type(value)
         reducers = cloudpickle.Pickler.dispatch_table
-        reduced = reducers[cls](value) if cls in reducers else value.__reduce_ex__(5)
+        try:
+            reduced = reducers[cls](value) if cls in reducers else value.__reduce_ex__(5)
+        except (NotImplementedError, TypeError, ValueError, pickle.PicklingError) as error:
+            # The code that loads a value may create objects that were never pickled.
+            raise NotClonableError(f"its {cls.__qualname__} cannot be pickled") from error
         if isinstance(reduced, str):
             if not kinds.is_importable(value, reduced):
                 raise NotClonableError(f"its {cls.__qualname__} cannot be imported")
