@@ -5,8 +5,9 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
+import warnings
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -82,6 +83,19 @@ def native_frames(client: Client) -> Iterator[None]:
     outcomes.clear()
     with dask.config.set({"scheduler": client, "starling.native": "on", "starling.native-min-size": 0}):
         yield
+
+
+@pytest.fixture
+def warned(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], list[str]]]:
+    """Returns the text of each `OptimizationWarning` so far, in a process that is set up like a user's."""
+    from starling import OptimizationWarning, _fallbacks
+
+    monkeypatch.delenv(_fallbacks.STRICT_VARIABLE)
+    monkeypatch.setattr(_fallbacks, "_reported", set())
+    monkeypatch.setattr(_fallbacks, "warned_subjects", set())
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        yield lambda: [str(each.message) for each in caught if each.category is OptimizationWarning]
 
 
 @pytest.fixture

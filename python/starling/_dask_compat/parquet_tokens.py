@@ -64,7 +64,8 @@ def tokenize_parquet_read(tokenize_all: Callable[[Any], Any], read: Any) -> Any:
 def _prepare_token(read: Any) -> None:
     """Gives a read the description of its dataset, and a token if it has many partitions."""
     info = read.operand("_dataset_info_cache") or _inspect(read)
-    if len(info["plan"]["parts"]) >= _PARTITIONS_MIN:
+    # Earlier releases of Dask, such as 2025.4, keep the plan elsewhere.
+    if "plan" in info and len(info["plan"]["parts"]) >= _PARTITIONS_MIN:
         # The plan follows from the rest, under whose token Dask itself caches it.
         operands = [item for item in read.operands if item is not info]
         dataset = {name: value for name, value in info.items() if name != "plan"}

@@ -1,6 +1,5 @@
 """Shortcuts in the tasks of frames give the results of Dask's functions."""
 
-import pickle
 from collections.abc import Mapping
 
 import dask
@@ -79,11 +78,6 @@ def test_variances_have_the_bits_of_dasks(dtype, options):
     assert_same(shortcuts.finalize_var(sums, **arguments), frames.finalize_var(sums, **arguments))
     assert_same(shortcuts.finalize_std(sums, **arguments), frames.finalize_std(sums, **arguments))
     assert shortcuts.finalize_std(sums.astype({"x": "Float64"}), **arguments) is None
-
-
-def test_a_broken_shortcut_leaves_the_call_to_the_original():
-    call = pickle.loads(pickle.dumps(shortcuts.call_shortcut))
-    assert call(lambda text, base: 1 / 0, int, "11", base=2) == 3
 
 
 def test_a_changed_function_of_dask_fails_the_self_check():

@@ -5,7 +5,8 @@ import importlib
 import operator
 import sys
 import threading
-import warnings
+import types
+from unittest.mock import Mock
 
 import dask
 import dask.array as da
@@ -18,10 +19,12 @@ from dask._task_spec import Task, TaskRef
 from waiting import until
 
 import starling
-from starling import Client, OptimizationWarning, ResumeError, _fallbacks, _passes
-from starling._dask_compat import import_hooks, patching, sources
+from starling import Client, OptimizationWarning, ResumeError, _passes
+from starling._dask_compat import import_hooks, lazy_tasks, numba_cache, overlap_layers, patching, sources
 from starling._dask_compat.patches import PATCHES, Patch
 from starling._graph import pipeline
+from starling._worker import input_cache
+from starling._worker.cloning.kinds import NotClonableError
 
 VALUES = np.random.default_rng(0).random((600, 400))
 PASSES = _passes.GRAPH_PASSES
@@ -43,17 +46,6 @@ OPTIONAL = [
 
 def fail(*_, **__):
     raise ZeroDivisionError("a fault of this test")
-
-
-@pytest.fixture
-def warned(monkeypatch):
-    """Returns the texts of the warnings so far, in a process that is set up like a user's."""
-    monkeypatch.delenv(_fallbacks.STRICT_VARIABLE)
-    monkeypatch.setattr(_fallbacks, "_reported", set())
-    monkeypatch.setattr(_fallbacks, "warned_subjects", set())
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        yield lambda: [str(each.message) for each in caught if each.category is OptimizationWarning]
 
 
 def break_passes(monkeypatch, names, failure=fail):
@@ -204,6 +196,38 @@ def test_a_frame_is_computed_without_a_failed_step(client, warned, monkeypatch, 
     assert totals.to_dict() == {1: 3, 2: 6}
     (text,) = warned()
     assert subject in text
+
+
+def test_a_layer_without_a_pattern_is_expanded_by_dask(warned, monkeypatch):
+    array = da.ones(4, chunks=2) + 1
+    monkeypatch.setattr(lazy_tasks, "flatten_task", fail)
+    assert lazy_tasks.BlockwiseLayer(array.dask.layers[array.name], inline=lambda value: value).pattern is None
+    (text,) = warned()
+    assert "the patterns of blockwise layers" in text
+
+
+def test_a_failed_self_check_of_overlaps_warns(warned, monkeypatch):
+    monkeypatch.setattr(overlap_layers.OverlapLayer, "build_tasks", fail)
+    assert not overlap_layers._builds_the_tasks_of_dask.__wrapped__()
+    (text,) = warned()
+    assert "the lazy lowering of map_overlap" in text
+
+
+@pytest.mark.parametrize(("error", "warning_count"), [(PermissionError, 0), (AttributeError, 1)])
+def test_a_kernel_is_compiled_without_its_cache(warned, monkeypatch, error, warning_count):
+    numba = types.SimpleNamespace(guvectorize=lambda: lambda kernel: "compiled")
+    monkeypatch.setattr(numba_cache, "_find_root", Mock(side_effect=error))
+    assert numba_cache.guvectorize(numba)(abs) == "compiled"
+    assert len(warned()) == warning_count
+
+
+@pytest.mark.parametrize(("error", "warning_count"), [(NotClonableError, 0), (RecursionError, 0), (AttributeError, 1)])
+def test_an_input_that_cannot_be_copied_stays_as_it_was_loaded(warned, monkeypatch, error, warning_count):
+    monkeypatch.setattr("starling._worker.cloning.planner.plan_clones", Mock(side_effect=error))
+    holder = ["loaded"]
+    input_cache._keep(None, input_cache._Entry(b""), holder, [b""], [])
+    assert holder == ["loaded"]
+    assert len(warned()) == warning_count
 
 
 def test_a_source_that_cannot_be_classified_is_unknown(warned, tmp_path):

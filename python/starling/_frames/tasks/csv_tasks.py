@@ -39,8 +39,6 @@ _REMOTE_SIZES_MAX: Final = 4
 """The number of remote files whose sizes are sampled. Each size may cost a request."""
 _DATE_SAMPLE_ROWS: Final = 20
 """The number of rows from which a task finds out whether a column has ISO 8601 dates."""
-_UNSUPPORTED_DATE_OPTIONS: Final = frozenset(("date_parser", "dtype_backend"))
-"""These options of `read_csv` affect dates, and `_parse_dates` does not implement them."""
 
 
 def narrow_reads(lowered: Lowered) -> Graph:
@@ -194,7 +192,8 @@ def _select_plain_dates(
     read: CsvRead, dates: list[Hashable], given_dtypes: dict[Hashable, Any], labels: list[Hashable]
 ) -> list[Hashable]:
     """The columns among `dates` for which `_parse_dates` gives the same result as `read_csv`."""
-    if not _UNSUPPORTED_DATE_OPTIONS.isdisjoint(read.options):
+    # `_parse_dates` does not implement this option of pandas 2.
+    if "date_parser" in read.options:
         return []
     # A key that is no label may be the position of a column of dates.
     if not all(key in labels for key in given_dtypes):
@@ -215,6 +214,9 @@ def _can_narrow(read: CsvRead, labels: Sequence[Hashable]) -> bool:
     if not _has_simple_delimiter(options):
         return False
     if read.checks_columns or options.get("converters") or options.get("skipfooter"):
+        return False
+    # The C engine cannot convert `_SKIPPED_DTYPE` to another backend.
+    if "dtype_backend" in options and options.get("engine") != "pyarrow":
         return False
     # Merging another mapping into a dict would lose its behaviour, such as the default of a `defaultdict`.
     dtype = options.get("dtype")

@@ -16,7 +16,6 @@ import io
 import itertools
 import operator
 import pickle
-import pickle
 import sys
 import threading
 import time
