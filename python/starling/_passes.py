@@ -12,6 +12,7 @@ from typing import Any, Final
 from starling._blocks.passes import join_unknown, mirror_products, rewrite_blocks
 from starling._dask_compat import graphs
 from starling._dask_compat.lowered import Graph, Laziness, Lowered
+from starling._dask_compat.switches import Switch
 from starling._declines import note_decline
 from starling._frames import hooks as frame_hooks
 from starling._graph.culling import cull_tasks
@@ -130,11 +131,13 @@ OPTIONAL_NAMES: Final = (
     *[each.__name__ for each in LOWERING_PASSES],
     *[each.name for each in GRAPH_PASSES if each.is_optional],
 )
+_SKIPPABLE_NAMES: Final = (*OPTIONAL_NAMES, *[switch.value for switch in Switch])
+"""The setting also switches off the patches for speed, which read it themselves."""
 
 
 def read_settings(has_journal: bool = False) -> PassSettings:
     """A computation reads them once, since a later stage may run after `dask.config.set` has ended."""
-    return read_pass_settings(OPTIONAL_NAMES, has_journal)
+    return read_pass_settings(_SKIPPABLE_NAMES, has_journal)
 
 
 def lower(dsk: Any, keys: Any, settings: PassSettings, has_retries: bool = False) -> Lowered:

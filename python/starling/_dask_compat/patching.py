@@ -19,6 +19,7 @@ from typing import Any, Final
 from starling import _fallbacks
 from starling._dask_compat import import_hooks, releases
 from starling._dask_compat.patches import PATCHES, Patch
+from starling._dask_compat.switches import Switch
 from starling.errors import VersionMismatch, VersionMismatchWarning
 
 Wrapper = Callable[..., Any]
@@ -40,8 +41,17 @@ _is_worker = False
 
 
 def attach(key: str, wrapper: Wrapper) -> None:
-    """Wraps the target of a row, now or when its library is imported."""
+    """Wraps the target of a row, now or when its library is imported. While the row's switch is off, calls go to the
+    original."""
+    if (switch := PATCHES[key].switch) is not None:
+        wrapper = functools.partial(_call_unless_off, switch, wrapper)
     replace(key, functools.partial(functools.partial, wrapper))
+
+
+def _call_unless_off(
+    switch: Switch, wrapper: Wrapper, original: Callable[..., Any], /, *args: Any, **kwargs: Any
+) -> Any:
+    return original(*args, **kwargs) if switch.is_off() else wrapper(original, *args, **kwargs)
 
 
 def attach_all(wrappers: Mapping[str, Wrapper], is_active: Callable[[], object] | None = None) -> None:

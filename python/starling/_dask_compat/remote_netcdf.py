@@ -19,6 +19,7 @@ from starling import _fallbacks
 from starling._dask_compat import patching
 from starling._dask_compat.private_members import read_only_file_of
 from starling._dask_compat.sources import Repeat, class_name, repeat_for
+from starling._dask_compat.switches import Switch
 
 _FILES: Final = ("adlfs.AzureBlobFile", "fsspec.HTTPFile", "gcsfs.GCSFile", "s3fs.S3File")
 _DEFAULT_CACHES: Final = ("adaptive", "blockcache", "bytes", "readahead")
@@ -164,7 +165,7 @@ def _http_version_of(file: Any) -> Hashable:
 def _without_opening(set_state: Callable[[Any, Any], None]) -> Callable[[Any, Any], None]:
     @functools.wraps(set_state)
     def set_state_without_opening(manager: Any, state: Any) -> None:
-        if _is_remote_hdf5(state):
+        if not Switch.OPEN_NETCDF_LAZILY.is_off() and _is_remote_hdf5(state):
             set_state(manager, (_Unopened, *state[1:]))
             manager._opener = state[0]
         else:

@@ -7,6 +7,7 @@ from typing import Any
 
 from starling._core import open_clients
 from starling._dask_compat import patching
+from starling._dask_compat.switches import Switch
 
 
 def install() -> None:
@@ -24,7 +25,8 @@ class _CachingNumba:
 
         # With `fastmath`, other code has the same symbols. With `cache`, the user has chosen Numba's own.
         is_default = not options.get("fastmath") and not options.get("cache")
-        if open_clients.are_open and is_default and not block_functions.why_unknown("numbagg"):
+        is_active = open_clients.are_open and not Switch.CACHE_NUMBA_KERNELS.is_off()
+        if is_active and is_default and not block_functions.why_unknown("numbagg"):
             return numba_cache.guvectorize(self._numba, *args, **options)
         return self._numba.guvectorize(*args, **options)
 

@@ -24,6 +24,7 @@ from starling._dask_compat.expressions import (
     InternalsChanged,
     new_collection,
 )
+from starling._dask_compat.switches import Switch
 from starling._diagnostics import summaries
 from starling._frames import held_results
 from starling._frames.checks import self_checks
@@ -183,7 +184,8 @@ def optimize_for_tasks(roots: list[Expr]) -> tuple[Expr, list[Any]]:
     graph, keys = optimize_results(roots)
     settings = read_settings()
     has_head = any(operation_of(root) == "Head" for root in roots)
-    if has_head and settings.mode is Mode.ON and not engine_status() and not has_journal():
+    may_shorten = has_head and settings.mode is Mode.ON and not Switch.SHORTEN_HEAD_READS.is_off()
+    if may_shorten and not engine_status() and not has_journal():
         with _fallbacks.optional("the short reads of head"):
             from starling._frames.head_reads import shorten_reads
 

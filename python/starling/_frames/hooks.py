@@ -23,6 +23,7 @@ from starling._core.scopes import Scope
 from starling._dask_compat import import_hooks, patching, releases
 from starling._dask_compat.private_members import frame_class
 from starling._dask_compat.sort_samples import SampleSeed, keep_divisions
+from starling._dask_compat.switches import Switch
 from starling._dask_hooks.scheduler import client_of, is_starling
 
 if TYPE_CHECKING:
@@ -86,7 +87,7 @@ def prepare_engine() -> None:
     except ValueError:
         # The first computation raises this error for the invalid setting.
         return
-    # The probes write temporary files. If that is impossible, the first computation reports it.
+    # An import fails if the program has run out of file descriptors. The first computation then tries again.
     with _fallbacks.optional("the warm-up of the SQL engine"), contextlib.suppress(OSError):
         from starling._frames import compute
 
@@ -127,6 +128,8 @@ def _shared_meta(by_dask: Callable[[Any], Any], expression: Any) -> Any:
 def _merge_meta(by_dask: Callable[[Any], Any], merge: Any) -> Any:
     from starling._dask_compat.merge_meta import merge_meta
 
+    if Switch.SHARE_METAS.is_off():
+        return merge_meta(by_dask, merge)
     return _shared_meta(functools.partial(merge_meta, by_dask), merge)
 
 
@@ -363,7 +366,8 @@ def _mark_planned(roots: Iterable[Any] = ()) -> contextlib.AbstractContextManage
     from starling._frames.expressions import walk
 
     metas = MetaCache()
-    with _fallbacks.optional("the cache of metas"):
-        for expr in walk(roots):
-            metas.remember(expr)
+    if not Switch.SHARE_METAS.is_off():
+        with _fallbacks.optional("the cache of metas"):
+            for expr in walk(roots):
+                metas.remember(expr)
     return setting(_metas, metas)

@@ -13,6 +13,7 @@ import dask
 
 from starling._core.garbage_collection import paused_gc
 from starling._dask_compat.lowered import Graph, Laziness, Lowered
+from starling._dask_compat.switches import SKIP_SETTING, split_names
 from starling._fallbacks import DELIBERATE, STRICT_VARIABLE, Failure
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.pickling import Runners, pickle_tasks
@@ -20,7 +21,6 @@ from starling._graph.submitting import submit_steps
 from starling._graph.target import Target
 from starling.future import Future
 
-SKIP_SETTING: Final = "starling.skip-passes"
 LAZY_LOWERING: Final = "lower_lazily"
 """The name of the first pass. It takes the place of Dask's expansion of a large graph, so lowering itself calls it."""
 
@@ -64,12 +64,7 @@ def read_pass_settings(optional_names: Sequence[str], has_journal: bool) -> Pass
 
 
 def _parse_skipped(setting: object, optional_names: Sequence[str]) -> frozenset[str]:
-    names: list[object]
-    if isinstance(setting, str):
-        # An environment variable has the names in one string.
-        names = [*setting.replace(",", " ").split()]
-    else:
-        names = list(setting) if isinstance(setting, (list, tuple, set, frozenset)) else [setting]
+    names = split_names(setting)
     for name in names:
         if name != "all" and name not in optional_names:
             raise ValueError(

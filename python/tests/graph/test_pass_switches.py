@@ -111,7 +111,8 @@ def test_lazy_lowering_can_be_switched_off(log_of, submitted):
 @pytest.mark.slow
 def test_the_switches_hold_for_the_later_stages_of_a_shuffle(client, submitted):
     frame = pd.DataFrame({"key": np.arange(400) % 7, "value": np.arange(400)})
-    with dask.config.set({"starling.native": "off", "starling.skip-passes": "all"}):
+    # `all` would also switch off the exchange, which has the stages.
+    with dask.config.set({"starling.native": "off", "starling.skip-passes": _passes.OPTIONAL_NAMES}):
         future = client.compute(dd.from_pandas(frame, npartitions=40).shuffle("key"))
     pd.testing.assert_frame_equal(future.result().sort_index(), frame)
     assert submitted

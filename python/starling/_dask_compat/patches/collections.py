@@ -9,6 +9,7 @@ from typing import Final
 
 from starling._dask_compat.patches.row import Patch
 from starling._dask_compat.releases import Version
+from starling._dask_compat.switches import Switch
 
 _FRAMES: Final = "dask.dataframe.dask_expr"
 _NO_ENGINE: Final = "`compute` runs data frames as Python tasks, and not on the SQL engine"
@@ -44,7 +45,8 @@ def _xarray_overwrite(function: str) -> Patch:
 
 def _shared_meta(cls: str) -> Patch:
     reason = "finds the `meta` of equal steps once for each computation"
-    return Patch(f"{_FRAMES}.{cls}._meta.func", reason, "Dask's optimizer is slower", "self", since=(2025, 4))
+    target = f"{_FRAMES}.{cls}._meta.func"
+    return Patch(target, reason, "Dask's optimizer is slower", "self", since=(2025, 4), switch=Switch.SHARE_METAS)
 
 
 ROWS: Final[dict[str, Patch]] = {
@@ -123,6 +125,7 @@ ROWS: Final[dict[str, Patch]] = {
         "data sets with many chunks take as long to open as on Dask",
         "seq, initial_zero",
         in_place=True,
+        switch=Switch.SHARE_CHUNK_OFFSETS,
     ),
     # The SQL engine needs the expressions of data frames. Dask lowers them before it calls a scheduler, and lowering
     # a sort runs tasks.
@@ -218,6 +221,7 @@ ROWS: Final[dict[str, Patch]] = {
         "`read_parquet` and Dask's optimizer are slower",
         "self",
         since=(2025, 4),
+        switch=Switch.CACHE_PARQUET_METADATA,
     ),
     "merge_meta": Patch(
         f"{_FRAMES}._merge:Merge._meta.func",
@@ -225,6 +229,7 @@ ROWS: Final[dict[str, Patch]] = {
         "building and optimizing joins is slower",
         "self",
         since=(2025, 4),
+        switch=Switch.PREDICT_MERGE_METAS,
     ),
     "pandas_divisions": Patch(
         f"{_FRAMES}.io.io:sorted_division_locations",
@@ -232,6 +237,7 @@ ROWS: Final[dict[str, Patch]] = {
         "`from_pandas` is slower",
         "seq, npartitions, chunksize",
         only_here=True,
+        switch=Switch.COMPUTE_DIVISIONS,
     ),
     "blockwise_meta": _shared_meta("_expr:Blockwise"),
     "assign_meta": _shared_meta("_expr:Assign"),
@@ -242,6 +248,7 @@ ROWS: Final[dict[str, Patch]] = {
         "shuffles partitions by an exchange",
         "shuffles of data frames are slower",
         "self",
+        switch=Switch.USE_EXCHANGES,
     ),
     # A write and its barrier must change together. If an array or a bag depends on them, Dask has fused them with other
     # tasks before a pass runs.
@@ -289,18 +296,30 @@ ROWS: Final[dict[str, Patch]] = {
         _STAGES,
         "x, chunks",
         caller="dask.array.rechunk:rechunk",
+        switch=Switch.USE_EXCHANGES,
     ),
-    "array_getitem": Patch("dask.array.core:Array.__getitem__", _NOTES_ARRAY, _PIECE_TASKS, "self, index"),
-    "array_shuffle": Patch("dask.array._shuffle:shuffle", _NOTES_ARRAY, _PIECE_TASKS, "x, ...", in_place=True),
+    "array_getitem": Patch(
+        "dask.array.core:Array.__getitem__", _NOTES_ARRAY, _PIECE_TASKS, "self, index", switch=Switch.USE_EXCHANGES
+    ),
+    "array_shuffle": Patch(
+        "dask.array._shuffle:shuffle", _NOTES_ARRAY, _PIECE_TASKS, "x, ...", in_place=True, switch=Switch.USE_EXCHANGES
+    ),
     "shuffle_tasks": Patch(
         "dask.array._shuffle:_shuffle",
         "shuffles and indexes arrays by exchanges",
         _PIECE_TASKS,
         "chunks, indexer, axis, in_name, out_name, token",
+        switch=Switch.USE_EXCHANGES,
     ),
-    "xarray_groups": Patch("xarray.core.groupby:GroupBy._iter_grouped", _SHARES_EXCHANGE, _PIECE_TASKS, "self"),
+    "xarray_groups": Patch(
+        "xarray.core.groupby:GroupBy._iter_grouped", _SHARES_EXCHANGE, _PIECE_TASKS, "self", switch=Switch.USE_EXCHANGES
+    ),
     "xarray_variable_groups": Patch(
-        "xarray.core.groupby:DataArrayGroupByBase._iter_grouped_shortcut", _SHARES_EXCHANGE, _PIECE_TASKS, "self"
+        "xarray.core.groupby:DataArrayGroupByBase._iter_grouped_shortcut",
+        _SHARES_EXCHANGE,
+        _PIECE_TASKS,
+        "self",
+        switch=Switch.USE_EXCHANGES,
     ),
     "bag_groupby_tasks": Patch(
         "dask.bag.core:groupby_tasks",
@@ -308,6 +327,7 @@ ROWS: Final[dict[str, Patch]] = {
         _STAGES,
         "b, grouper, hash, max_branch",
         caller="dask.bag.core:Bag.groupby",
+        switch=Switch.USE_EXCHANGES,
     ),
     # Dask's optimizers drop annotations before a scheduler sees them. Its settings `array_optimize` and `bag_optimize`
     # are no alternative: they belong to the user, and cluster managers send the configuration as JSON.
@@ -328,6 +348,7 @@ ROWS: Final[dict[str, Patch]] = {
         "`map` of a bag is slower",
         "f, iters, iter_kwarg_keys, kwargs",
         only_here=True,
+        switch=Switch.MAP_BAGS_DIRECTLY,
     ),
     # Files are written under cluster-wide locks. A writer chooses its lock, and opens its file, before it has a graph.
     "dask_lock": Patch(
@@ -437,5 +458,6 @@ ROWS: Final[dict[str, Patch]] = {
         "each process compiles numbagg's kernels again",
         uses=("numbagg.decorators:numba.guvectorize",),
         only_here=True,
+        switch=Switch.CACHE_NUMBA_KERNELS,
     ),
 }

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from starling._dask_compat.releases import Version
+from starling._dask_compat.switches import Switch
 
 _PUBLIC_PACKAGES: Final = (
     *("dask.array", "dask.bag", "dask.bytes", "dask.dataframe", "dask", "dask_array", "distributed"),
@@ -41,6 +42,10 @@ class Patch(NamedTuple):
     """True for a row for safety: results would be wrong without it. `if_missing` then names what is refused."""
     guards: tuple[str, ...] = ()
     """For a guard, which rejects an unsafe operation: it is applied only if one of these patches cannot be."""
+
+    switch: Switch | None = None
+    """For a patch that only gains speed: its name in `starling.skip-passes`. `patching.attach` obeys it. A replacement
+    that `patching.replace` installs must check it itself."""
 
     # How it is applied. By default, a module's member is rebound in all modules of the package that have imported it.
     in_place: bool = False

@@ -9,6 +9,7 @@ from typing import Final
 
 from starling._dask_compat.patches.row import Patch
 from starling._dask_compat.releases import Version
+from starling._dask_compat.switches import Switch
 
 _FILE_MANAGERS: Final = "xarray.backends.file_manager"
 _PARQUET: Final = "dask.dataframe.io.parquet.arrow:ArrowDatasetEngine"
@@ -49,6 +50,7 @@ def _lazy_netcdf(method: str, parameters: str) -> Patch:
         parameters,
         known_since=(2025, 10, 1),
         uses=(f"{_FILE_MANAGERS}:PickleableFileManager._get_unclosed_file",),
+        switch=Switch.OPEN_NETCDF_LAZILY,
     )
 
 
@@ -101,6 +103,7 @@ def _shared_obstore(store: str) -> Patch:
         f"obstore.store:{store}.__new__",
         "lets tasks share an unpickled store",
         "each task opens its own connections",
+        switch=Switch.SHARE_STORES,
     )
 
 
@@ -170,6 +173,7 @@ ROWS: Final[dict[str, Patch]] = {
         caller="fsspec.spec:_Cached.__call__",
         only_here=True,
         after="fsspec",
+        switch=Switch.SHARE_STORES,
     ),
     "http_status": Patch(
         "aiohttp:ClientResponse.start",
@@ -183,6 +187,7 @@ ROWS: Final[dict[str, Patch]] = {
         "enlarges the default pool of connections",
         "a worker's process has at most 10 connections to S3",
         "self",
+        switch=Switch.OVERLAP_IO,
     ),
     "s3_size_request": Patch(
         "s3fs.core:S3FileSystem._cat_file",
@@ -191,6 +196,7 @@ ROWS: Final[dict[str, Patch]] = {
         "self, ..., max_concurrency",
         known_since=(2026, 9),
         is_async=True,
+        switch=Switch.OMIT_SIZE_REQUESTS,
     ),
     **ZARR_WRITES,
     "shared_azure_store": _shared_obstore("AzureStore"),
@@ -202,6 +208,7 @@ ROWS: Final[dict[str, Patch]] = {
         "lets tasks share an unpickled read-only store",
         "each task downloads the snapshot and the manifests again",
         "self, state",
+        switch=Switch.SHARE_STORES,
     ),
     "raster_threads": _raster_options("rasterio._env:threading", None)._replace(in_place=False, only_here=True),
     "raster_enter": _raster_options("rasterio.env:Env.__enter__", "self"),

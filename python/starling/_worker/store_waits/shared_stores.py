@@ -16,6 +16,7 @@ from collections.abc import Callable, Hashable
 from typing import Any, Final
 
 from starling._dask_compat import patching
+from starling._dask_compat.switches import Switch
 
 _OBSTORE_CLASSES: Final = {
     "shared_azure_store": "AzureStore",
@@ -48,7 +49,7 @@ def _sharing_constructor(class_name: str, original: Callable[..., object]) -> Ca
     def construct(cls: type, /, *args: object, **kwargs: object) -> object:
         is_unpickled = str(sys._getframe(1).f_globals.get("__name__")).startswith(_UNPICKLING_MODULES)
         # A subclass or a provider of credentials may have state.
-        if not is_unpickled or cls is not store_class or not _is_plain((args, kwargs)):
+        if not is_unpickled or cls is not store_class or not _is_plain((args, kwargs)) or Switch.SHARE_STORES.is_off():
             return original(cls, *args, **kwargs)
         key = _key_of((cls, repr(args), repr(kwargs)))
         store = _stores.get(key)
@@ -73,7 +74,7 @@ def _sharing_icechunk_stores(original: Callable[..., None]) -> Callable[..., Non
     def set_state(store: Any, state: dict[str, object]) -> None:
         encoded = state.get("_store") if type(state) is dict else None
         # Such credentials come from a function of the user, which may give each task others.
-        if type(encoded) is not bytes or b"refreshable" in encoded.lower():
+        if type(encoded) is not bytes or b"refreshable" in encoded.lower() or Switch.SHARE_STORES.is_off():
             original(store, state)
             return
         key = _key_of(encoded)

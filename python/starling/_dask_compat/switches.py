@@ -1,0 +1,50 @@
+"""The names by which Dask's setting `starling.skip-passes` switches off optimizations that are no pass over a graph.
+
+Most of them are patches. A patch stays installed, reads the setting of its own process at each call, and then calls
+the original.
+"""
+
+from __future__ import annotations
+
+import enum
+import sys
+from typing import Final
+
+SKIP_SETTING: Final = "starling.skip-passes"
+
+
+class Switch(enum.Enum):
+    """The value is the name in the setting. `docs/reference/messages.md` describes each."""
+
+    CACHE_PARQUET_METADATA = "cache_parquet_metadata"
+    PREDICT_MERGE_METAS = "predict_merge_metas"
+    SHARE_METAS = "share_metas"
+    COMPUTE_DIVISIONS = "compute_divisions"
+    SHORTEN_HEAD_READS = "shorten_head_reads"
+    SHARE_CHUNK_OFFSETS = "share_chunk_offsets"
+    USE_EXCHANGES = "use_exchanges"
+    CACHE_NUMBA_KERNELS = "cache_numba_kernels"
+    MAP_BAGS_DIRECTLY = "map_bags_directly"
+    OPEN_NETCDF_LAZILY = "open_netcdf_lazily"
+    SHARE_STORES = "share_stores"
+    OMIT_SIZE_REQUESTS = "omit_size_requests"
+    OVERLAP_IO = "overlap_io"
+
+    def is_off(self) -> bool:
+        """True if the setting has this name, or `all`. Invalid names are ignored here: a computation refuses them."""
+        # A worker may not have imported Dask, or may be halfway through that import.
+        get_setting = getattr(sys.modules.get("dask.config"), "get", None)
+        setting = get_setting(SKIP_SETTING, None) if get_setting else None
+        if not setting:
+            return False
+        return any(name in ("all", self.value) for name in split_names(setting))
+
+
+def split_names(setting: object) -> list[object]:
+    """The items of a value of the setting, which need not be valid names."""
+    if isinstance(setting, str):
+        # An environment variable has the names in one string.
+        return [*setting.replace(",", " ").split()]
+    if isinstance(setting, (list, tuple, set, frozenset)):
+        return list(setting)
+    return [setting]
