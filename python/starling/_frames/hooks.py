@@ -23,6 +23,7 @@ from starling._core.scopes import Scope
 from starling._dask_compat import import_hooks, patching, releases
 from starling._dask_compat.private_members import frame_class
 from starling._dask_compat.sort_samples import SampleSeed, keep_divisions
+from starling._dask_compat.switches import Switch
 from starling._dask_hooks.scheduler import client_of, is_starling
 
 if TYPE_CHECKING:
@@ -80,13 +81,18 @@ def prepare_engine() -> None:
     """Does the work of every first computation in advance, if the program has imported dask.dataframe."""
     if "dask.dataframe" not in sys.modules or task_context.current_slot():
         return
-    # The first computation reports any problem.
-    with contextlib.suppress(Exception):
-        if not releases.why_unsupported() and _is_engine_enabled():
-            from starling._frames import compute
+    try:
+        if releases.why_unsupported() or not _is_engine_enabled():
+            return
+    except ValueError:
+        # The first computation raises this error for the invalid setting.
+        return
+    # An import fails if the program has run out of file descriptors. The first computation then tries again.
+    with _fallbacks.optional("the warm-up of the SQL engine"), contextlib.suppress(OSError):
+        from starling._frames import compute
 
-            with _mark_planned():
-                compute.prepare()
+        with _mark_planned():
+            compute.prepare()
 
 
 @functools.cache
@@ -122,6 +128,8 @@ def _shared_meta(by_dask: Callable[[Any], Any], expression: Any) -> Any:
 def _merge_meta(by_dask: Callable[[Any], Any], merge: Any) -> Any:
     from starling._dask_compat.merge_meta import merge_meta
 
+    if Switch.SHARE_METAS.is_off():
+        return merge_meta(by_dask, merge)
     return _shared_meta(functools.partial(merge_meta, by_dask), merge)
 
 
@@ -358,7 +366,8 @@ def _mark_planned(roots: Iterable[Any] = ()) -> contextlib.AbstractContextManage
     from starling._frames.expressions import walk
 
     metas = MetaCache()
-    with _fallbacks.optional("the cache of metas"):
-        for expr in walk(roots):
-            metas.remember(expr)
+    if not Switch.SHARE_METAS.is_off():
+        with _fallbacks.optional("the cache of metas"):
+            for expr in walk(roots):
+                metas.remember(expr)
     return setting(_metas, metas)
