@@ -1,4 +1,4 @@
-"""From the hash of a task to its entry in the journal. Futures and graphs share these steps."""
+"""Leads from the hash of a task to its entry in the journal. Futures and graphs share these steps."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 OPTED_OUT: Final = "a task is annotated with resume=False"
 ALWAYS_RUNS: Final = b" always runs"
-"""A part of the key of a task that is never skipped. That key only finds its effects."""
+"""Hashed into the key of a task that is never skipped. A later run uses that key only to find the task's effects."""
 
 
 @dataclasses.dataclass(slots=True, eq=False)
@@ -32,8 +32,11 @@ class Traits(Facts):
 
     is_impure: bool = False
     input_stamps: bytes = b""
+    """The encoded stamps of the files that known readers in the task will read."""
     input_name: str = ""
+    """The file that the summary names if these stamps have changed."""
     outputs: Sequence[Outputs] = ()
+    """What known writers in the task will write."""
 
     def __bool__(self) -> bool:
         return bool(self.paths or self.obstacle or self.is_impure or self.input_stamps or self.outputs)
@@ -43,35 +46,43 @@ class Traits(Facts):
         self.update(other)
         self.is_impure |= other.is_impure
         self.input_name = self.input_name or other.input_name
-        self.input_stamps = digest(self.input_stamps + other.input_stamps) if other.input_stamps else self.input_stamps
-        self.outputs = [*self.outputs, *other.outputs] if other.outputs else self.outputs
+        if other.input_stamps:
+            self.input_stamps = digest(self.input_stamps + other.input_stamps)
+        if other.outputs:
+            self.outputs = [*self.outputs, *other.outputs]
         return self
 
 
 NO_TRAITS: Final = Traits()
+"""Shared by all tasks without traits, so it must not be changed."""
 
 
 def has_rule(function: Any) -> bool:
+    """True for a known reader or writer, also inside a `functools.partial`."""
     while type(function) is functools.partial:
         function = function.func
     return name_of(function) in rules.CALL_RULES
 
 
 def apply_rule(job: JournalRun, hasher: Hasher, call: BoundCall, traits: Traits) -> bytes | None:
-    """For a function that has a rule: the encoded identity of a call, or `None` if the rule declines."""
-    while type(call.function) is functools.partial:
-        function, args, kwargs = call
-        call = BoundCall(function.func, (*function.args, *args), {**function.keywords, **kwargs})
+    """Applies the rule of the call's function, and adds the call's stamps, outputs or obstacle to `traits`.
+
+    Returns the encoded identity of the call, or `None` if the rule declines.
+    """
+    call = _unwrap_partials(call)
     name = name_of(call.function)
     try:
         access: FileAccess | None = rules.CALL_RULES[name](job, call)
+    except NotResumableError as error:
+        traits.obstacle = str(error)
+        return b""
     except Exception as error:
-        is_expected = isinstance(error, NotResumableError)
-        traits.obstacle = str(error) if is_expected else f"the files of {name} cannot be examined ({error!r})"
+        # The task can still run. It is never skipped, and the summary gives this reason.
+        traits.obstacle = f"the files of {name} cannot be examined ({error!r})"
         return b""
     if access is None:
         return None
-    # The rule knows the files better than their names would tell.
+    # The paths that hashing finds are discarded, since the rule knows exactly which files the call uses.
     facts = Facts()
     identity = hasher.encode((name, access.identity), facts)
     if access.stamps is not None:
@@ -83,17 +94,27 @@ def apply_rule(job: JournalRun, hasher: Hasher, call: BoundCall, traits: Traits)
     return identity
 
 
+def _unwrap_partials(call: BoundCall) -> BoundCall:
+    while type(call.function) is functools.partial:
+        partial = call.function
+        args = (*partial.args, *call.args)
+        kwargs = {**partial.keywords, **call.kwargs}
+        call = BoundCall(partial.func, args, kwargs)
+    return call
+
+
 class JournalEntry(NamedTuple):
-    """Where the records of a task are."""
+    """The keys under which a task's records are stored in this run."""
 
     key: bytes
-    """The key of what the task has touched."""
+    """The key of the task's history, which says what it has touched."""
     epoch: int
     effects: Execution | None = None
-    """What the task claims if it is skipped."""
+    """The earlier execution whose effects the task claims if it is skipped."""
 
     @property
     def value_key(self) -> bytes:
+        """The key of the task's saved result."""
         return in_epoch(self.key, self.epoch)
 
     @property
@@ -102,30 +123,40 @@ class JournalEntry(NamedTuple):
 
 
 def add_input_stamps(job: JournalRun, fingerprint: bytes, traits: Traits) -> bytes:
-    """For the files of known readers."""
+    """Mixes the stamps of a known reader's files into a fingerprint.
+
+    A note keeps the stamps, so that a later run can name the changed input in its summary.
+    """
     if not traits.input_stamps:
         return fingerprint
     stamps = digest(traits.input_stamps)
-    if (before := job.contents.notes.get(fingerprint)) != stamps:
+    previous_stamps = job.contents.notes.get(fingerprint)
+    if previous_stamps != stamps:
         job.append(Kind.NOTE, fingerprint, stamps)
-        if before is not None:
+        if previous_stamps is not None:
             job.summary.changed_inputs.add(traits.input_name)
     return digest(fingerprint + stamps)
 
 
 def locate(job: JournalRun, session: Session, fingerprint: bytes, traits: Traits) -> JournalEntry:
-    """Combines a fingerprint with the state of what the task has touched."""
+    """Returns a task's entry, which depends on its fingerprint and on the state of what it has touched."""
     key = add_input_stamps(job, fingerprint, traits)
     if not job.is_resuming:
         return JournalEntry(key, 1)
-    return job.hits.judge(session, key, traits.outputs, any(map(looks_like_path, traits.paths)))
+    names_files = any(map(looks_like_path, traits.paths))
+    return job.hits.judge(session, key, traits.outputs, names_files)
 
 
 def encode_save_request(
     job: JournalRun, receipts: bytes, priority: int, files: KnownFiles, is_known_writer: bool
 ) -> bytes | None:
-    flags = save_requests.MAY_KEEP_STATE * job.may_keep_state | save_requests.IS_KNOWN_WRITER * is_known_writer
-    if guards := job.is_resuming and job.policy.other_tasks.guards():
+    """Returns the save request of a task, or `None` if it needs none because the run has stopped saving."""
+    flags = 0
+    if job.may_keep_state:
+        flags |= save_requests.MAY_KEEP_STATE
+    if is_known_writer:
+        flags |= save_requests.IS_KNOWN_WRITER
+    if job.is_resuming and (guards := job.policy.other_tasks.guards()):
         files = files._replace(guards=guards)
     if job.is_saving:
         return save_requests.encode(receipts, priority, flags, job.destination, files)
@@ -136,6 +167,9 @@ def encode_save_request(
 
 
 def current_annotation() -> Any:
-    """The value of `resume` in the enclosing `dask.annotate`, or `None`."""
+    """Returns the value of `resume` in the enclosing `dask.annotate`, or `None`."""
+    # A program that has not imported Dask has no annotations, and should not pay for the import.
     get_annotations = getattr(sys.modules.get("dask.base"), "get_annotations", None)
-    return None if get_annotations is None else get_annotations().get("resume")
+    if get_annotations is None:
+        return None
+    return get_annotations().get("resume")

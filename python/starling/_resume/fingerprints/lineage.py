@@ -15,26 +15,35 @@ if TYPE_CHECKING:
 
 
 class Lineages:
+    """Computes and records the lineages of one run's tasks."""
+
     def __init__(self, job: JournalRun) -> None:
         self._job = job
         self.of_futures: dict[bytes, bytes] = {}
-        """By their fingerprints, where the two differ."""
+        """The lineage of each future, by its fingerprint, where the two differ."""
 
     def add_first_stamps(self, lineage: bytes, input_stamps: bytes) -> bytes:
-        """The counterpart of `identity.add_input_stamps`, whose notes it uses."""
+        """Mixes in the stamps that a known reader's files had when the job first submitted the task.
+
+        This is the counterpart of `identity.add_input_stamps`, which mixes in the present stamps, and writes the notes
+        that are read here.
+        """
         if not input_stamps:
             return lineage
         contents = self._job.contents
-        if (first := contents.first_notes.get(lineage) or contents.notes.get(lineage)) is None:
-            self._job.append(Kind.NOTE, lineage, first := digest(input_stamps))
-        return digest(lineage + first)
+        first_stamps = contents.first_notes.get(lineage) or contents.notes.get(lineage)
+        if first_stamps is None:
+            first_stamps = digest(input_stamps)
+            self._job.append(Kind.NOTE, lineage, first_stamps)
+        return digest(lineage + first_stamps)
 
     def add_future(self, fingerprint: bytes, lineage: bytes) -> None:
         if fingerprint != lineage:
             self.of_futures[fingerprint] = lineage
 
     def record(self, lineages: dict[bytes, bytes]) -> None:
-        """Takes those of the tasks that are about to run, by their keys."""
-        if pairs := b"".join(key + lineage for key, lineage in lineages.items() if key != lineage):
+        """Records the lineages of the tasks that are about to run. `lineages` has them by the tasks' journal keys."""
+        pairs = b"".join(key + lineage for key, lineage in lineages.items() if key != lineage)
+        if pairs:
             self._job.append(Kind.LINEAGES, NO_KEY, pairs)
             self._job.writer.flush()

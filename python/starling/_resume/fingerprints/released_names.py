@@ -8,15 +8,15 @@ HASHED_BY_CODE: Final = tuple(
     f"starling._frames.{name}" for name in ("dtypes", "sort_divisions", "task_faults", "task_order")
 )
 """The modules whose portable functions are known by their code, and not by their names."""
-_MODULES: Final = {
+_RELEASED_MODULES: Final = {
     "_frames.tasks": "_frames",
     "_shuffle.frames.stale_files": "_frames.stale_files",
     "_shuffle.frames": "_frames.exchange",
     "_shuffle.arrays": "_dask_hooks.exchanges",
     "_shuffle": "_dask_hooks.exchanges",
 }
-"""The released name of each module or package. A part comes before the whole."""
-_FUNCTIONS: Final = {
+"""The released name of each moved module or package. They are replaced in order, so a package follows its modules."""
+_RELEASED_FUNCTIONS: Final = {
     "shuffle_write": "cut_partition",
     "shuffle_read": "join_partition",
     "plan_reads": "plan_joins",
@@ -30,9 +30,12 @@ _FUNCTIONS: Final = {
     "write_positions": "cut_positions",
     "read_positions": "join_positions",
 }
+"""The released name of each renamed function."""
 
 
 def released_name(name: str, module: str | None) -> tuple[str, str | None]:
-    for new, old in _MODULES.items():
-        module = module and module.replace(f"starling.{new}", f"starling.{old}")
-    return _FUNCTIONS.get(name, name), module
+    """Returns the name and the module under which earlier releases have hashed a portable function."""
+    if module:
+        for present, released in _RELEASED_MODULES.items():
+            module = module.replace(f"starling.{present}", f"starling.{released}")
+    return _RELEASED_FUNCTIONS.get(name, name), module

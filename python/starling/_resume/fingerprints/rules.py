@@ -24,7 +24,7 @@ class NotResumableError(Exception):
 
 
 class BoundCall(NamedTuple):
-    """A call in a task, which may have several. A `functools.partial` is unwrapped."""
+    """A function with its arguments. A task may consist of several. A rule gets it with any `partial` unwrapped."""
 
     function: Any
     args: Sequence[Any]
@@ -40,21 +40,35 @@ class FileAccess(NamedTuple):
     """The present state of what the call will read. If this changes, so do the fingerprints of the task and of its
     dependents, and the summary counts a changed input."""
     outputs: Outputs | None = None
-    """What it writes. The task and its dependents are skipped only while these are intact."""
+    """What the call writes. The task and its dependents are skipped only while these are intact."""
 
 
 CALL_RULES: Final[dict[str, Callable[[JournalRun, BoundCall], FileAccess | None]]] = {}
-"""Called for each call of the function, each time that it is submitted. `None` declines."""
+"""A function's rule runs each time that a call of it is submitted. After `None`, the call is hashed as usual."""
 OBJECT_RULES: Final[dict[str, Callable[[JournalRun, Any], Any]]] = {}
-"""Called for the instances of a class and its subclasses, at any depth. The result is hashed instead of the object."""
+"""A class's rule runs for its instances and those of subclasses, at any depth. Its result is hashed in their place."""
 
-_WRITES: Final = "{} writes, and its output cannot be verified"
+_UNVERIFIED_WRITE_SUFFIX: Final = " writes, and its output cannot be verified"
 APPENDS_TO_CSV: Final = "to_csv appends to a file, as with single_file=True"
 _COORDINATES: Final = "a task uses a client, a queue, a variable or an event"
+
+
+def _list_writer_obstacles() -> dict[str, str]:
+    obstacles = {}
+    for writer, function_names in WRITERS.items():
+        for name in function_names:
+            obstacles[name] = f"{writer}{_UNVERIFIED_WRITE_SUFFIX}"
+    return obstacles
+
+
 OBSTACLES: Final[dict[str, str]] = {
-    **{name: _WRITES.format(writer) for writer, names in WRITERS.items() for name in names},
-    **dict.fromkeys(("starling:get_client", "starling:worker_client", "starling:_Shared"), _COORDINATES),
-    **dict.fromkeys(("starling:Queue", "starling:Variable", "starling:Event"), _COORDINATES),
+    **_list_writer_obstacles(),
+    "starling:get_client": _COORDINATES,
+    "starling:worker_client": _COORDINATES,
+    "starling:_Shared": _COORDINATES,
+    "starling:Queue": _COORDINATES,
+    "starling:Variable": _COORDINATES,
+    "starling:Event": _COORDINATES,
     "starling:Actor": "a task uses an actor",
     "dask:Expr": "a task takes a data frame of Dask as an argument",
 }
@@ -62,21 +76,24 @@ OBSTACLES: Final[dict[str, str]] = {
 
 
 def is_writer_obstacle(reason: str | None) -> bool:
-    """True for the reason of a known writer whose tasks always run."""
-    return reason is not None and (reason.endswith(_WRITES.format("")) or reason == APPENDS_TO_CSV)
+    """True if this is the obstacle of a known writer whose tasks always run."""
+    if reason is None:
+        return False
+    return reason.endswith(_UNVERIFIED_WRITE_SUFFIX) or reason == APPENDS_TO_CSV
 
 
 def _describe_lock(job: JournalRun, lock: Any) -> str:
+    """A lock has a random id, and does not affect a task's result."""
     return "lock"
 
 
 def _describe_file_manager(job: JournalRun, manager: Any) -> Any:
-    """The last item of the state is a random id."""
+    """Leaves out the last item of the pickled state of xarray's file manager, which is a random id."""
     return manager.__getstate__()[:5]
 
 
 def _describe_portable(job: JournalRun, function: Any) -> Any:
-    """One of Starling's own functions, whose pickle depends on the hash seed."""
+    """Identifies one of Starling's own functions by its name, since its pickle depends on the hash seed."""
     return released_name(function.__name__, vars(function).get("__module__"))
 
 
