@@ -15,17 +15,19 @@ from typing import IO, Any, Final
 from starling.errors import ResumeError
 
 IS_FOLDER: Final = -1
-"""The size of a folder in a listing."""
+"""Stands for the size of a subfolder in the result of `sizes`."""
 _CONCURRENT_READS: Final = 256
 _TRUST_VARIABLE: Final = "STARLING_TRUST_JOURNAL"
 
 
 def open_folder(location: str | os.PathLike[str]) -> Folder:
-    """The folder at a path or URL. It need not exist."""
+    """Returns the folder at a path or URL. It need not exist."""
     text = os.fspath(location).removeprefix("file://").removeprefix("local://")
     if not text:
         raise ValueError("the folder of the journal is empty text: give a path or a URL")
-    return StoreFolder(text.rstrip("/")) if "://" in text else LocalFolder(os.path.abspath(os.path.expanduser(text)))
+    if "://" in text:
+        return StoreFolder(text.rstrip("/"))
+    return LocalFolder(os.path.abspath(os.path.expanduser(text)))
 
 
 class LocalFolder:
@@ -43,24 +45,24 @@ class LocalFolder:
     def create(self) -> None:
         """Creates the folder if it is missing. Raises `ResumeError` if other users could put pickles into it."""
         os.makedirs(self.location, 0o700, exist_ok=True)
-        status = os.stat(self.location)
-        is_open_to_group = status.st_mode & stat.S_IWGRP and _has_other_users(status.st_gid)
-        is_open = status.st_uid not in (0, os.geteuid()) or status.st_mode & stat.S_IWOTH or is_open_to_group
-        if is_open and os.environ.get(_TRUST_VARIABLE) != "1":
+        if _is_writable_by_others(self.location) and os.environ.get(_TRUST_VARIABLE) != "1":
             raise ResumeError(
                 f"other users can write to {self.location}, and a journal holds pickles, which can run code: give a "
                 f"new folder, or one of your own after `chmod -R go-w`, or set {_TRUST_VARIABLE}=1 if you trust them"
             )
 
     def sizes(self) -> dict[str, int]:
-        """The size of each entry. A missing folder is empty."""
-        found = {}
+        """Returns the size of each entry, by name. A missing folder is empty."""
+        sizes = {}
         with contextlib.suppress(FileNotFoundError), os.scandir(self.location) as entries:
             for entry in entries:
+                # Another process may remove the entry meanwhile.
                 with contextlib.suppress(FileNotFoundError):
-                    is_folder = entry.is_dir(follow_symlinks=False)
-                    found[entry.name] = IS_FOLDER if is_folder else entry.stat(follow_symlinks=False).st_size
-        return found
+                    if entry.is_dir(follow_symlinks=False):
+                        sizes[entry.name] = IS_FOLDER
+                    else:
+                        sizes[entry.name] = entry.stat(follow_symlinks=False).st_size
+        return sizes
 
     def has(self, name: str) -> bool:
         try:
@@ -70,7 +72,7 @@ class LocalFolder:
         return True
 
     def read_all(self, names: Sequence[str]) -> Iterator[bytes | None]:
-        """The contents of each file, or `None` if it cannot be read."""
+        """Yields the contents of each file, or `None` if it cannot be read."""
         for name in names:
             try:
                 data = Path(self.location, name).read_bytes()
@@ -79,7 +81,7 @@ class LocalFolder:
             yield data
 
     def read_pieces(self, name: str, offset: int, lengths: Sequence[int]) -> list[bytearray]:
-        """Consecutive ranges of a file. The contents beyond its end are undefined."""
+        """Reads consecutive ranges of a file. The contents beyond its end are undefined."""
         pieces = [bytearray(length) for length in lengths]
         with open(self.path(name), "rb") as file:
             file.seek(offset)
@@ -90,7 +92,8 @@ class LocalFolder:
     def write(self, name: str, data: bytes, is_durable: bool = True) -> None:
         """Replaces a file atomically."""
         temporary = self.path(f"{name}.tmp")
-        with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+        with open(descriptor, "wb") as file:
             file.write(data)
             file.flush()
             if is_durable:
@@ -115,23 +118,37 @@ class LocalFolder:
             os.rmdir(self.location)
 
 
+def _is_writable_by_others(path: str) -> bool:
+    """True if a user other than this one and root can write to a folder."""
+    status = os.stat(path)
+    if status.st_uid not in (0, os.geteuid()) or status.st_mode & stat.S_IWOTH:
+        return True
+    return bool(status.st_mode & stat.S_IWGRP) and _has_other_users(status.st_gid)
+
+
 def _has_other_users(group_id: int) -> bool:
-    """False for the group that many systems give to each user alone, and for the `fsGroup` of a container."""
+    """True if a group may have members other than this user and root.
+
+    It is false for the group that many systems give to each user alone, and for the `fsGroup` of a container.
+    """
     import grp
     import pwd
 
-    me, users, members = os.geteuid(), pwd.getpwall(), list[str]()
-    own_names = set()
+    user_id = os.geteuid()
+    users = pwd.getpwall()
+    # In a container, the user and the group may have no entries.
+    own_name = None
     with contextlib.suppress(KeyError):
-        own_names.add(pwd.getpwuid(me).pw_name)
+        own_name = pwd.getpwuid(user_id).pw_name
+    members = {user.pw_name for user in users if user.pw_gid == group_id}
     with contextlib.suppress(KeyError):
         group = grp.getgrgid(group_id)
-        members = group.gr_mem
+        members.update(group.gr_mem)
         # A directory service that does not list its users may have any number of them in a group.
-        if own_names and me not in (it.pw_uid for it in users) and group.gr_name not in own_names:
+        is_unlisted = own_name is not None and all(user.pw_uid != user_id for user in users)
+        if is_unlisted and group.gr_name != own_name:
             return True
-    others = {*members, *(it.pw_name for it in users if it.pw_gid == group_id)}
-    return bool(others - own_names - {"root"})
+    return bool(members - {own_name, "root"})
 
 
 class StoreFolder:
@@ -142,7 +159,7 @@ class StoreFolder:
 
     @contextlib.contextmanager
     def _connect(self) -> Iterator[tuple[Any, str]]:
-        """Yields the file system and the prefix."""
+        """Yields the fsspec file system and the prefix, and converts all errors of the block to `OSError`."""
         try:
             import fsspec
 
@@ -162,18 +179,19 @@ class StoreFolder:
         """A prefix exists as soon as it has an object."""
 
     def sizes(self) -> dict[str, int]:
+        sizes = {}
         with contextlib.suppress(FileNotFoundError), self._connect() as (store, prefix):
-            return {
-                entry["name"].rstrip("/").rpartition("/")[2]: entry["size"] if entry["type"] == "file" else IS_FOLDER
-                for entry in store.ls(prefix, detail=True)
-            }
-        return {}
+            for entry in store.ls(prefix, detail=True):
+                name = entry["name"].rstrip("/").rpartition("/")[2]
+                sizes[name] = entry["size"] if entry["type"] == "file" else IS_FOLDER
+        return sizes
 
     def has(self, name: str) -> bool:
         with self._connect() as (store, prefix):
             try:
-                # `exists` is also false after any other error.
-                # Within a task's context it would wait at its host's gate for uploads, which may wait for the journal.
+                # This uses `info`, because `exists` also returns false after any other error. It runs in an empty
+                # context: in a task's context, it would wait at its host's gate behind uploads, which may themselves
+                # be waiting for the journal.
                 contextvars.Context().run(store.info, f"{prefix}/{name}")
             except FileNotFoundError:
                 return False
@@ -183,13 +201,17 @@ class StoreFolder:
         for start in range(0, len(names), _CONCURRENT_READS):
             with self._connect() as (store, prefix):
                 paths = [f"{prefix}/{name}" for name in names[start : start + _CONCURRENT_READS]]
-                contents = store.cat_ranges(paths, [None] * len(paths), [None] * len(paths), on_error="return")
-            yield from (data if isinstance(data, bytes) else None for data in contents)
+                no_bounds = [None] * len(paths)
+                results = store.cat_ranges(paths, no_bounds, no_bounds, on_error="return")
+            for result in results:
+                # The result for an unreadable file is an exception.
+                yield result if isinstance(result, bytes) else None
 
     def read_pieces(self, name: str, offset: int, lengths: Sequence[int]) -> list[bytearray]:
         with self._connect() as (store, prefix):
             data = memoryview(store.cat_file(f"{prefix}/{name}", start=offset, end=offset + sum(lengths)))
-        return [bytearray(data[start:end]) for start, end in itertools.pairwise([0, *itertools.accumulate(lengths)])]
+        boundaries = itertools.accumulate(lengths, initial=0)
+        return [bytearray(data[start:end]) for start, end in itertools.pairwise(boundaries)]
 
     def write(self, name: str, data: bytes, is_durable: bool = True) -> None:
         with self._connect() as (store, prefix):
@@ -200,8 +222,12 @@ class StoreFolder:
             shutil.copyfileobj(source, file)
 
     def remove(self, names: Iterable[str]) -> None:
+        requested = set(names)
+        if not requested:
+            return
         # Some stores delete nothing if one of the objects is missing.
-        if (names := set(names)) and (present := names & self.sizes().keys()):
+        present = requested & self.sizes().keys()
+        if present:
             with contextlib.suppress(FileNotFoundError), self._connect() as (store, prefix):
                 store.rm([f"{prefix}/{name}" for name in present])
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import io
 import pickle
 from collections.abc import Callable, Mapping, Sequence
@@ -14,23 +15,29 @@ from starling._resume.journal.records import Extent
 from starling.errors import ResumeError
 
 CLASS_BY_VALUE: Final = b"_make_skeleton_"
-"""Occurs in a pickle that contains the code of a class."""
+"""These bytes occur in each pickle in which cloudpickle has stored the code of a class."""
 LOAD_FAILURE: Final = "a saved result can no longer be read"
+"""`FailureKind.SAVED_RESULT_LOST` recognizes the error by these words."""
 
 
 def find_intact(location: str, extents: Sequence[Extent]) -> list[bool]:
-    """A task: says for each value whether it can be read."""
-    return [_read(location, extent) is not None for extent in extents]
+    """Runs on a worker. Returns for each value whether it can be read, and has the correct checksum."""
+    return [_read_pieces(location, extent) is not None for extent in extents]
 
 
 def load(location: str, extent: Extent, classes: Mapping[str, type], modules: object = None) -> Any:
-    """A task: returns a value. `modules` only makes the client send them."""
-    if (pieces := _read(location, extent)) is None:
+    """Runs as a task, and returns a saved value.
+
+    `modules` is unused. Having the user's modules among the arguments makes the client send them to the worker.
+    """
+    pieces = _read_pieces(location, extent)
+    if pieces is None:
         raise ResumeError(f"{LOAD_FAILURE} from {location}/{extent.file}: run the program again to compute it")
     return unpickle(pieces, classes)
 
 
-def _read(location: str, extent: Extent) -> list[bytearray] | None:
+def _read_pieces(location: str, extent: Extent) -> list[bytearray] | None:
+    """Returns `None` if the value is unreadable or damaged."""
     try:
         pieces = open_folder(location).read_pieces(extent.file, extent.offset, extent.lengths)
     except OSError:
@@ -42,19 +49,36 @@ def unpickle(pieces: Sequence[Buffer], classes: Mapping[str, type]) -> Any:
     """Loads a value whose objects become instances of this run's `classes`, instead of copies of an earlier run's."""
     if not classes:
         return pickle.loads(pieces[0], buffers=pieces[1:])
-    return _Unpickler(pieces, classes).load()
+    return _ClassReusingUnpickler(pieces, classes).load()
 
 
-class _Unpickler(pickle.Unpickler):
+class _ClassReusingUnpickler(pickle.Unpickler):
+    """Intercepts the two steps in which cloudpickle rebuilds a class: creating it empty, and setting its members."""
+
     def __init__(self, pieces: Sequence[Buffer], classes: Mapping[str, type]) -> None:
         super().__init__(io.BytesIO(pieces[0]), buffers=pieces[1:])
         self._classes = classes
 
     def find_class(self, module: str, name: str) -> Any:
-        found: Callable[..., Any] = super().find_class(module, name)
-        classes = self._classes
-        if module.startswith("cloudpickle") and name in ("_make_skeleton_class", "_make_skeleton_enum"):
-            return lambda *args: classes[args[1]] if args[1] in classes else found(*args)
-        if module.startswith("cloudpickle") and name == "_class_setstate":
-            return lambda cls, state: cls if classes.get(cls.__name__) is cls else found(cls, state)
+        found = super().find_class(module, name)
+        if module.startswith("cloudpickle"):
+            if name in ("_make_skeleton_class", "_make_skeleton_enum"):
+                return functools.partial(_reuse_or_create_class, self._classes, found)
+            if name == "_class_setstate":
+                return functools.partial(_set_members_unless_reused, self._classes, found)
         return found
+
+
+def _reuse_or_create_class(classes: Mapping[str, type], create: Callable[..., type], *args: Any) -> type:
+    name = args[1]
+    if name in classes:
+        return classes[name]
+    return create(*args)
+
+
+def _set_members_unless_reused(
+    classes: Mapping[str, type], set_members: Callable[[type, Any], Any], cls: type, state: Any
+) -> Any:
+    if classes.get(cls.__name__) is cls:
+        return cls
+    return set_members(cls, state)

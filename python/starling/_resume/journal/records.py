@@ -17,11 +17,11 @@ from starling.errors import ResumeError
 
 VERSION: Final = 2
 UNOBSERVED_VERSION: Final = 1
-"""Its records do not say what tasks have touched."""
+"""The version of the format whose records do not say what tasks have touched."""
 KEY_BYTES: Final = 16
 NO_KEY: Final = bytes(KEY_BYTES)
 RECEIPT: Final = struct.Struct(f"<{KEY_BYTES}sI")
-"""The key and the epoch of a task."""
+"""A receipt: the key and the epoch of a task that has finished."""
 INLINE_BYTES_MAX: Final = 4096
 """A value of up to this size is in its record. A larger one is in the segment's data file."""
 JOB_FOLDER: Final = re.compile(r"starling-job-[0-9a-f]{16}")
@@ -30,34 +30,40 @@ JOB_FILE: Final = re.compile(
 )
 
 _MAGIC: Final = b"STARLJNL"
-_HEADER: Final = struct.Struct("<8sII")
+_FILE_HEADER: Final = struct.Struct("<8sII")
+"""The magic bytes, the version, and the checksum of the version."""
 _MARKER: Final = b"\xf5REC"
-_RECORD: Final = struct.Struct("<4sII")
-"""The marker, and the length and the checksum of the rest: the kind, the key and the body."""
-_VALUE: Final = struct.Struct("<fQIIIB")
-"""The task's seconds; the offset in the data file, and the checksum there; the numbers of pieces, and of bytes in the
-names of the modules, and in the label."""
-_IS_INLINE: Final = 2**64 - 1
+_RECORD_HEADER: Final = struct.Struct("<4sII")
+"""The marker, and the length and the checksum of the record's content: its kind, key and body."""
+_VALUE_HEADER: Final = struct.Struct("<fQIIIB")
+"""The start of a value's body: the task's seconds, the offset in the data file, the checksum of the data, the number
+of pieces, the length of the module names, and the length of the label."""
+_INLINE_OFFSET: Final = 2**64 - 1
+"""The offset of a value that is in its record."""
+_LABEL_BYTES_MAX: Final = 255
+"""The length of a label is stored in one byte."""
 
 
 class Kind(enum.IntEnum):
     """The kinds of records. A reader ignores those that it does not know."""
 
     VALUE = 1
+    """The saved result of a task."""
     STAMPS = 2
-    """In version 1: the files that a task names."""
+    """Only in version 1: the stamps of the files that a task names."""
     DRAWS = 3
     """The keys of the impure tasks that the run has submitted."""
     VOLATILE = 4
     """The task must always run, for the reason in the body."""
     NOTE = 5
+    """A few bytes that the client stores for later runs."""
     MANIFEST = 6
     RECEIPTS = 7
-    """Tasks that have touched nothing. The key is the state of their process."""
+    """The receipts of tasks that have touched nothing. The key is the id of their process's state."""
     STATE = 8
     EXECUTION = 9
     CHANGE = 10
-    """The key is that of the execution."""
+    """What a task is about to do to a path. The key is the id of the execution."""
     ABSORBED = 11
     """The receipts of tasks that have not run as such, since the client has rewritten them."""
     BEGINNING = 12
@@ -67,6 +73,7 @@ class Kind(enum.IntEnum):
     SNAPSHOT = 14
     """The stamp of a file while an execution writes it."""
     SPAN = 15
+    """The bytes that an execution appends to a file."""
     ROLLBACK = 16
     DATASET_FILE = 17
     """A snapshot of a file that a known writer writes."""
@@ -80,17 +87,21 @@ class Kind(enum.IntEnum):
 
 
 def digest(data: bytes) -> bytes:
-    """The hash from which keys are made."""
+    """Returns the hash from which keys and fingerprints are made."""
     return hashlib.blake2b(data).digest()[:KEY_BYTES]
 
 
 def in_epoch(fingerprint: bytes, epoch: int) -> bytes:
-    """Makes a fingerprint differ from that of the same task before its inputs changed, or before it was drawn again."""
-    return fingerprint if epoch == 1 else digest(b"%b epoch %d" % (fingerprint, epoch))
+    """Mixes an epoch or a draw into a fingerprint, so that the results of earlier ones no longer match."""
+    if epoch == 1:
+        return fingerprint
+    return digest(b"%b epoch %d" % (fingerprint, epoch))
 
 
 def header(version: int = VERSION) -> bytes:
-    return _HEADER.pack(_MAGIC, version, zlib.crc32(struct.pack("<I", version)))
+    """Returns the first bytes of a manifest or an index file."""
+    checksum = zlib.crc32(struct.pack("<I", version))
+    return _FILE_HEADER.pack(_MAGIC, version, checksum)
 
 
 def checksum_seed(name: str) -> int:
@@ -99,8 +110,9 @@ def checksum_seed(name: str) -> int:
 
 
 def encode(seed: int, kind: Kind, key: bytes, body: bytes) -> bytes:
+    """Returns a record for the file that has this `checksum_seed`."""
     content = b"%c%b%b" % (kind, key, body)
-    return _RECORD.pack(_MARKER, len(content), zlib.crc32(content, seed)) + content
+    return _RECORD_HEADER.pack(_MARKER, len(content), zlib.crc32(content, seed)) + content
 
 
 def decode(name: str, data: bytes) -> tuple[list[tuple[int, bytes, bytes]], bool]:
@@ -109,25 +121,42 @@ def decode(name: str, data: bytes) -> tuple[list[tuple[int, bytes, bytes]], bool
     Raises `ResumeError` for a file of a later version.
     """
     if not data.startswith((header(), header(UNOBSERVED_VERSION))):
-        version = _HEADER.unpack_from(data)[1] if len(data) >= _HEADER.size else 0
-        if version > VERSION and data[: _HEADER.size] == header(version):
-            raise ResumeError(f"the journal has format {version}, and this release reads {VERSION}: upgrade Starling")
+        _refuse_later_version(data)
         return [], bool(data)
-    found, is_damaged, seed, at = [], False, checksum_seed(name), _HEADER.size
-    while 0 <= at <= len(data) - _RECORD.size:
-        marker, length, checksum = _RECORD.unpack_from(data, at)
-        start = at + _RECORD.size
-        content = data[start : start + length] if marker == _MARKER and start + length <= len(data) else b""
-        if len(content) > KEY_BYTES and zlib.crc32(content, seed) == checksum:
-            found.append((content[0], content[1 : 1 + KEY_BYTES], content[1 + KEY_BYTES :]))
-            at = start + length
-        else:
-            is_damaged, at = True, data.find(_MARKER, at + 1)
-    return found, is_damaged or at != len(data)
+    seed = checksum_seed(name)
+    intact = []
+    is_damaged = False
+    position = _FILE_HEADER.size
+    while position + _RECORD_HEADER.size <= len(data):
+        marker, length, checksum = _RECORD_HEADER.unpack_from(data, position)
+        start = position + _RECORD_HEADER.size
+        end = start + length
+        is_whole = marker == _MARKER and length > KEY_BYTES and end <= len(data)
+        if is_whole and zlib.crc32(data[start:end], seed) == checksum:
+            body_start = start + 1 + KEY_BYTES
+            intact.append((data[start], data[start + 1 : body_start], data[body_start:end]))
+            position = end
+            continue
+        # The length of a damaged record cannot be trusted, so the next record is found by its marker.
+        is_damaged = True
+        position = data.find(_MARKER, position + 1)
+        if position == -1:
+            break
+    return intact, is_damaged or position != len(data)
+
+
+def _refuse_later_version(data: bytes) -> None:
+    if len(data) < _FILE_HEADER.size:
+        return
+    _, version, _ = _FILE_HEADER.unpack_from(data)
+    # The comparison with the whole header tells a later version from a damaged one.
+    if version > VERSION and data.startswith(header(version)):
+        raise ResumeError(f"the journal has format {version}, and this release reads {VERSION}: upgrade Starling")
 
 
 def encoded_size(body: bytes) -> int:
-    return _RECORD.size + 1 + KEY_BYTES + len(body)
+    """The size of the record that has this body. Its kind takes one byte."""
+    return _RECORD_HEADER.size + 1 + KEY_BYTES + len(body)
 
 
 def encode_json(value: Any) -> bytes:
@@ -135,20 +164,23 @@ def encode_json(value: Any) -> bytes:
 
 
 class ValueInfo(NamedTuple):
-    """What the record of a value says besides its bytes."""
+    """The metadata in the record of a value."""
 
     label: str
+    """The name in the task's key."""
     seconds: float
+    """How long the task has run."""
     modules: Sequence[str] = ()
     """The user's modules that the client had sent with the task, and that loading the value may need."""
 
 
 class Extent(NamedTuple):
-    """The place of a value in a data file."""
+    """The position of a value in a data file. The pickles of loading tasks name this class."""
 
     file: str
     offset: int
     lengths: Sequence[int]
+    """The length of each piece. The pieces follow each other without gaps."""
     checksum: int
 
 
@@ -160,27 +192,34 @@ class SavedValue(NamedTuple):
     body: bytes
 
     def decode(self) -> tuple[ValueInfo, list[bytes] | Extent]:
-        """The second item is the pieces of the value, or their place."""
-        seconds, offset, checksum, count, module_bytes, label_bytes = _VALUE.unpack_from(self.body)
-        rest = io.BytesIO(self.body[_VALUE.size :])
-        lengths = struct.unpack(f"<{count}Q", rest.read(8 * count))
-        modules, label = rest.read(module_bytes), rest.read(label_bytes)
-        info = ValueInfo(label.decode(errors="replace"), seconds, modules.decode().split())
-        if offset == _IS_INLINE:
+        """Returns the metadata, and either the pieces of a small value or the extent of a large one."""
+        seconds, offset, checksum, piece_count, module_bytes, label_bytes = _VALUE_HEADER.unpack_from(self.body)
+        rest = io.BytesIO(self.body[_VALUE_HEADER.size :])
+        lengths = struct.unpack(f"<{piece_count}Q", rest.read(8 * piece_count))
+        modules = rest.read(module_bytes).decode().split()
+        label = rest.read(label_bytes).decode(errors="replace")
+        info = ValueInfo(label, seconds, modules)
+        if offset == _INLINE_OFFSET:
             return info, list(map(rest.read, lengths))
-        return info, Extent(self.index_file.removesuffix("index") + "data", offset, lengths, checksum)
+        data_file = self.index_file.removesuffix("index") + "data"
+        return info, Extent(data_file, offset, lengths, checksum)
 
 
 def encode_value(info: ValueInfo, pieces: Sequence[Buffer], offset: int | None = None, checksum: int = 0) -> bytes:
-    """The body of a value's record. It contains the pieces, unless they have an offset in the data file."""
-    modules, label = " ".join(info.modules).encode(), info.label.encode(errors="replace")[:255]
-    place = _IS_INLINE if offset is None else offset
-    head = _VALUE.pack(info.seconds, place, checksum, len(pieces), len(modules), len(label))
+    """Returns the body of a value's record. It contains the pieces, unless they have an offset in the data file."""
+    modules = " ".join(info.modules).encode()
+    label = info.label.encode(errors="replace")[:_LABEL_BYTES_MAX]
+    inline_pieces: Sequence[Buffer] = ()
+    if offset is None:
+        offset = _INLINE_OFFSET
+        inline_pieces = pieces
+    head = _VALUE_HEADER.pack(info.seconds, offset, checksum, len(pieces), len(modules), len(label))
     lengths = struct.pack(f"<{len(pieces)}Q", *map(len, pieces))
-    return b"".join((head, lengths, modules, label, *(pieces if offset is None else ())))
+    return b"".join((head, lengths, modules, label, *inline_pieces))
 
 
 def checksum_of(pieces: Sequence[Buffer]) -> int:
+    """Returns the CRC-32 of the concatenated pieces."""
     checksum = 0
     for piece in pieces:
         checksum = zlib.crc32(piece, checksum)
