@@ -19,19 +19,21 @@ from starling.errors import ResumeError
 
 
 class TaskRecorder:
-    """It implements `accesses.Recorder` and `write_hooks.Listener`."""
+    """Implements the protocols `accesses.Recorder` and `write_hooks.Listener` for one task."""
 
     def __init__(self, writer: Writer, request: SaveRequest, outputs: Sequence[Outputs]) -> None:
         self._writer = writer
         self._request = request
         self._outputs = outputs
         self._write_log = WriteLog(writer)
-        self._is_durable = not outputs or any(files.syncs_start for files in outputs)
+        self._is_durable = not outputs or any(output.syncs_start for output in outputs)
+        """True if the record that a file is begun must be synced before the file is written."""
 
     def log(self, kind: Kind, execution: bytes, body: bytes, is_urgent: bool = False) -> None:
         self._writer.append(kind, execution, body)
         self._writer.flush()
         if is_urgent and not self._writer.is_local:
+            # A flush does not reach an object store. The observer uploads the record once it holds no lock.
             observer.this_thread.before_access = self._writer.sync
 
     def begin_dataset_file(self, path: str) -> None:
@@ -40,7 +42,8 @@ class TaskRecorder:
     def before_open(self, file: Location) -> None:
         if not self._request.flags & IS_KNOWN_WRITER or file.url in self._write_log.pending:
             return
-        must_be_new = any(files.are_new and is_within(file.url, files.folder_url) for files in self._outputs)
+        must_be_new = any(output.are_new and is_within(file.url, output.folder_url) for output in self._outputs)
+        # An append rewrites files such as `_metadata`, so these may exist.
         is_metadata = posixpath.basename(file.path).startswith("_")
         if must_be_new and not is_metadata and file.stamp() is not None:
             self._refuse_foreign_file(file.url)
@@ -55,12 +58,13 @@ class TaskRecorder:
             self._write_log.end(file.url)
 
     def end_dataset_files(self, writes: Mapping[str, list[Any]]) -> None:
-        known = stamps_in(writes)
+        """Records the final stamp of each file that the task has begun. It reuses the stamps in `writes`."""
+        known_stamps = stamps_in(writes)
         for url in list(self._write_log.pending):
-            self._write_log.end(url, known.get(url))
+            self._write_log.end(url, known_stamps.get(url))
 
     def _refuse_foreign_file(self, url: str) -> None:
-        """An existing file may also be that of an earlier attempt of this task."""
+        """Raises `ResumeError` for an existing file, unless this run has begun it, as in a task's earlier attempt."""
         destination = Destination.decode(self._request.destination)
         saved = contents.read_job(open_folder(destination.location))
         info = saved.runs.get(destination.run)

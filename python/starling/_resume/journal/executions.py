@@ -17,10 +17,12 @@ _MISSING: Final = "missing"
 
 
 class Operation(str, enum.Enum):
+    """What a change does to its path."""
+
     WRITE = "write"
     """Creates, replaces or removes a file or folder."""
     REWRITE = "rewrite"
-    """The same for a file that the task has read."""
+    """Replaces or removes a file that the task has read."""
     UPDATE = "update"
     """Opens a file for reading and writing."""
     TEMPORARY = "temporary"
@@ -36,7 +38,7 @@ class Change(NamedTuple):
     operation: Operation
     path: str
     before: str
-    """The stamp of the path."""
+    """The stamp of the path before the change."""
     time: float
     data: bytes | None = None
     """The bytes that are appended, the contents of a small file before a write, or the stamp of a moved tree."""
@@ -47,7 +49,7 @@ class Change(NamedTuple):
     exist_ok: bool = False
     """For a new folder: true if the task would also have accepted an existing one."""
     destination: str = ""
-    """For a move."""
+    """For a move: the new path."""
 
     def encode(self) -> bytes:
         data = None if self.data is None else base64.b64encode(self.data).decode()
@@ -73,12 +75,13 @@ class Span(NamedTuple):
     path: str
     number: int
     before: str
+    """The stamp of the file before the append."""
     offset: int
-    """The size of the file just before. Another process may have been faster."""
+    """The size of the file just before the append. The bytes may come later, if another process has appended first."""
     length: int
     time: float
     head: bytes
-    """All the bytes, or the first ones."""
+    """All the appended bytes, or the first ones."""
     tail: bytes = b""
     is_measured: bool = False
     """True if the bytes were taken from the file afterwards, and so may include those of a concurrent writer."""
@@ -87,7 +90,9 @@ class Span(NamedTuple):
     """True if the descriptor was unknown, so that these are just the bytes by which the file has grown."""
 
     def encode(self) -> bytes:
-        return encode_json([field.hex() if isinstance(field, bytes) else field for field in self])
+        # JSON cannot hold the bytes of `head` and `tail`.
+        fields = [field.hex() if isinstance(field, bytes) else field for field in self]
+        return encode_json(fields)
 
     @classmethod
     def decode(cls, fields: Sequence[Any]) -> Span:
@@ -107,11 +112,11 @@ class Snapshot(NamedTuple):
 
 
 class Rollback(NamedTuple):
-    """What these executions have done to a path is no longer there."""
+    """The record that the effects of some executions on a path have been removed."""
 
     path: str
     executions: Sequence[str]
-    """Their ids in hexadecimal."""
+    """The ids of the executions, in hexadecimal."""
     time: float
     cuts: Sequence[Sequence[int]] = ()
     """The start and the end of each range of bytes that was cut out of the file, in order."""
@@ -122,14 +127,15 @@ class Execution:
     """What one execution of a task has touched. The steps of a fused task share it."""
 
     state: bytes = NO_KEY
-    """The id of the process's :class:`State` when the task ended."""
+    """The id of the process's :class:`ProcessState` when the task ended."""
     inputs: Mapping[str, str] = dataclasses.field(default_factory=dict)
+    """The stamp of each input, by its key."""
     outputs: Mapping[str, str] = dataclasses.field(default_factory=dict)
     """The stamp of each written, removed or moved path when the task ended."""
     writes: Mapping[str, list[Any]] = dataclasses.field(default_factory=dict)
-    """What the `Outputs` of each step have returned, by its key in hexadecimal."""
+    """What `Outputs.after` has returned for each output of a step, by the step's key in hexadecimal."""
     change_count: int = 0
-    """An execution counts only if all records of its changes are there."""
+    """The number of changes that the worker has recorded. If any of them is lost, the execution is not reusable."""
     id: bytes = NO_KEY
     changes: list[Change] = dataclasses.field(default_factory=list)
     has_ended: bool = False
@@ -142,40 +148,47 @@ class Execution:
     function: str = ""
     """The name of the user's outermost function, if that is known."""
     opened_databases: dict[str, dict[str, str]] = dataclasses.field(default_factory=dict)
-    """What `stamps.of_database` has returned when it opened each."""
+    """The result of `stamps.of_database` for each database, from when the task opened it."""
     changed_tables: dict[str, list[str]] = dataclasses.field(default_factory=dict)
-    """In lower case, for each database in which they are known. Starling 0.3 has recorded none."""
+    """The lower-case names of the changed tables, by database, where they are known. Starling 0.3 has recorded none."""
 
     @property
     def is_finished(self) -> bool:
         return self.has_ended and not self.has_failed
 
     def add_tasks(self, receipts: str) -> None:
+        """Takes receipts in hexadecimal, as records store them."""
         self.tasks.update(RECEIPT.iter_unpack(bytes.fromhex(receipts)))
 
     def encode(self, receipts: bytes) -> bytes:
-        return encode_json(
-            [receipts.hex(), self.state.hex(), self.inputs, self.outputs, self.writes, self.change_count]
-        )
+        """Returns the body of the record of the execution's end."""
+        fields = [receipts.hex(), self.state.hex(), self.inputs, self.outputs, self.writes, self.change_count]
+        return encode_json(fields)
 
     def decode(self, fields: Sequence[Any]) -> bytes:
-        """Adds the record of the execution's end, which follows those of its changes. Returns its receipts."""
+        """Adds the record of the execution's end, which follows the records of its changes.
+
+        Returns its receipts, or none if it is not reusable.
+        """
         receipts, state, self.inputs, self.outputs, self.writes, self.change_count = fields
-        self.state, self.has_ended = bytes.fromhex(state), True
+        self.state = bytes.fromhex(state)
+        self.has_ended = True
         self.add_tasks(receipts)
         self.is_reusable = bool(receipts) and self.change_count == len(self.changes)
         return bytes.fromhex(receipts) if self.is_reusable else b""
 
 
-class State(NamedTuple):
+class ProcessState(NamedTuple):
     """The inputs that a process may have kept in its memory since the state `parent`. Later tasks depend on them."""
 
     parent: bytes
     inputs: Sequence[tuple[str, str]]
+    """The key and the stamp of each input."""
 
     def encode(self) -> bytes:
         return encode_json([self.parent.hex(), self.inputs])
 
     @classmethod
-    def decode(cls, fields: Sequence[Any]) -> State:
-        return cls(bytes.fromhex(fields[0]), fields[1])
+    def decode(cls, fields: Sequence[Any]) -> ProcessState:
+        parent, inputs, *_ = fields
+        return cls(bytes.fromhex(parent), inputs)
