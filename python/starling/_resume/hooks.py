@@ -1,7 +1,7 @@
 """Patches the writers of Dask and xarray that delete or append, so that a resumed job can repeat them.
 
-Without a journal, the wrappers only call the writers. Every client imports this module, so the launcher leaves its job
-here too.
+Without a journal, the wrappers only call the writers. Every client imports this module, so the launcher
+(`python -m starling --resume`) also stores its job here, where the clients find it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _WRAPPERS: Final = {
     "to_hdf": "appenders.write_hdf",
     "to_sql": "appenders.write_sql",
 }
-"""Each patch, with its wrapper in `_resume/dask_io/`."""
+"""The wrapper for each patch, as a module of `_resume/dask_io/` and a function in it."""
 
 
 @dataclasses.dataclass
@@ -35,9 +35,9 @@ class _Launcher:
     job: JournalRun | None = None
     """The job of `python -m starling --resume`, which all clients of the program share."""
     open_job: Callable[[], JournalRun | None] = lambda: None
-    """Sets that job, if the launcher leaves this to the first client."""
+    """Opens the journal and sets `job`. Under MPI or Slurm, the launcher leaves this call to the first client."""
     imported_at: float = dataclasses.field(default_factory=time.time)
-    """About when the program has started."""
+    """An approximation of the program's start time."""
 
 
 launcher: Final = _Launcher()
@@ -45,10 +45,10 @@ launcher: Final = _Launcher()
 
 @functools.cache
 def install() -> None:
-    """Wraps the functions, now or when their packages are imported."""
-    patching.attach_all({key: functools.partial(_write, wrapper) for key, wrapper in _WRAPPERS.items()})
+    """Wraps the writers, now or when their packages are imported."""
+    patching.attach_all({key: functools.partial(_call_writer, wrapper) for key, wrapper in _WRAPPERS.items()})
     partitioned_writes.install()
 
 
-def _write(wrapper: str, write: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+def _call_writer(wrapper: str, write: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     return journal_hooks.of_program().call_writer(wrapper, write, args, kwargs)
