@@ -7,13 +7,10 @@ import itertools
 import os
 import pickle
 import sys
-import threading
-import weakref
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final
 
 from starling._core import plain_results
-from starling._core.background_warnings import show_warning
 from starling._core.session import Session
 from starling._protocol import call_format
 from starling._protocol.failure_kinds import FailureKind, classify
@@ -21,283 +18,390 @@ from starling._resume.effects.job_effects import databases_of
 from starling._resume.fingerprints.identity import JournalEntry
 from starling._resume.fingerprints.rules import BoundCall
 from starling._resume.journal import loading
+from starling._resume.journal.contents import History
 from starling._resume.journal.executions import Execution
 from starling._resume.journal.records import NO_KEY, Extent, Kind, digest
 from starling._resume.journal.save_requests import Outputs
 from starling._resume.observing import stamps
+from starling._resume.old_workers import PYTHON_VERSION
 from starling.errors import ResumeError, StarlingError
 
 if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
 
-PYTHON: Final = "{}.{}".format(*sys.version_info)
 _CALLS_PER_WORKER: Final = 4
+"""At most this many calls verify saved values on one worker at a time."""
 _VALUES_PER_CALL: Final = 2000
 _SAMPLES_PER_LABEL: Final = 4
+"""This many tasks with each label are compared with those of the previous run."""
 _LISTINGS_MAX: Final = 100
-"""So many earlier states of a folder are compared with a recorded listing."""
+"""At most this many earlier states of a folder are compared with a recorded listing."""
 _LOST_RECORD: Final = ""
-"""Stands for the input that has changed if the record of a process's state is missing."""
-_CAN_SAVE: Final = "__import__('importlib.util').util.find_spec('starling._resume') is not None"
-_PROBE_SECONDS: Final = 30.0
+"""Stands for the key of the changed input if the record of a process's state is missing."""
+_INPUT_NOUNS: Final = {stamps.VARIABLE: "the variable ", stamps.MODULE: "the module "}
+"""What the summary puts before the name of an input that is not a file."""
 
 
 class Hits:
-    """The view of a run on the records of the earlier ones."""
+    """Looks up this run's tasks in the records of earlier runs. A *hit* is a task whose saved result can be used."""
 
     def __init__(self, job: JournalRun) -> None:
-        self._job, self._contents = job, job.contents
-        self._samples: dict[str, int] = {}
+        self._job = job
+        self._contents = job.contents
+        self._sample_counts: dict[str, int] = {}
         self._verified: set[bytes] = set()
+        """The keys of the large values whose checksums were found to be correct."""
         self._has_verified_all = False
         inputs = self._contents.inputs()
         self._variable_keys = sorted({key for key, _ in inputs if key.startswith(stamps.VARIABLE)})
-        self._variables: set[tuple[str, str]] | None = None
-        # The first input that has changed in each state of a process, or in the states before it.
-        self._states: dict[bytes, str | None] = {NO_KEY: None}
+        """The input keys of the environment variables that tasks have read."""
+        self._variable_stamps: set[tuple[str, str]] | None = None
+        """The cached result of `_get_variable_stamps`."""
+        self._changed_input_by_state: dict[bytes, str | None] = {NO_KEY: None}
+        """The first changed input of each checked process state and its ancestors, or `None` if there is none."""
+
+    # Inputs and outputs.
 
     def judge(self, session: Session, key: bytes, outputs: Sequence[Outputs], names_files: bool) -> JournalEntry:
-        """Decides whether what a task has touched is still the same, and adds any difference to the summary.
+        """Chooses a task's epoch, and adds any changed input or output to the summary.
 
-        A task without a record gets a new epoch, so a lost record can only cause a miss.
+        The task keeps its epoch only if its records show that all it has touched is unchanged. Otherwise its epoch
+        becomes the number of this run, under which no result is saved. So a lost record can only cause a miss.
         """
         job = self._job
         if key in self._contents.volatile:
             return JournalEntry(key, job.run)
-        if (history := self._contents.histories.get(key)) is None:
-            return JournalEntry(
-                key, 1 if self._contents.has_unobserved_runs and not (outputs or names_files) else job.run
-            )
-        candidates = [each for each in history.executions if each.outputs or job.effects.of(each) or databases_of(each)]
-        for execution in history.executions:
-            changed = self._find_changed(session, execution.inputs.items(), execution) if execution.inputs else None
-            if changed is not None or (changed := self._find_changed_state(session, execution.state)) is not None:
-                self._note_changed_input(changed)
-                return JournalEntry(key, job.run)
-        if outputs and (changed := _find_changed_output(history.executions[-1], key, outputs, job.files.set_aside)):
-            job.summary.changed_outputs.add(changed)
+        history = self._contents.histories.get(key)
+        if history is None:
+            # Format 1 has records only for the tasks that name files.
+            if self._contents.has_unobserved_runs and not outputs and not names_files:
+                return JournalEntry(key, 1)
             return JournalEntry(key, job.run)
-        lost = None
-        if not candidates:
-            return JournalEntry(key, history.epoch)
-        # A task that two graphs have in common has its effects twice.
-        for execution in (it for it in candidates if it not in job.effects.claimed):
-            if (lost := job.effects.find_lost_output(execution)) is None:
-                return JournalEntry(key, history.epoch, execution)
-        if lost is not None:
-            job.summary.changed_outputs.add(lost)
-        return JournalEntry(key, job.run)
 
-    def _note_changed_input(self, key: str) -> None:
+        executions_with_effects = []
+        for execution in history.executions:
+            if execution.outputs or job.effects.of(execution) or databases_of(execution):
+                executions_with_effects.append(execution)
+        changed_input = self._find_changed_task_input(session, history)
+        if changed_input is not None:
+            self._report_changed_input(changed_input)
+            return JournalEntry(key, job.run)
+        if outputs:
+            changed_output = _find_changed_output(history.executions[-1], key, outputs, job.files.set_aside)
+            if changed_output:
+                job.summary.changed_outputs.add(changed_output)
+                return JournalEntry(key, job.run)
+        if not executions_with_effects:
+            return JournalEntry(key, history.epoch)
+        claimable = self._find_claimable(executions_with_effects)
+        if claimable is None:
+            return JournalEntry(key, job.run)
+        return JournalEntry(key, history.epoch, claimable)
+
+    def _find_claimable(self, executions: Sequence[Execution]) -> Execution | None:
+        """Returns an unclaimed execution whose effects are all present. Otherwise it reports a lost output."""
+        effects = self._job.effects
+        lost_output = None
+        for execution in executions:
+            # A task that two graphs have in common has its effects twice, and each graph claims one execution.
+            if execution in effects.claimed:
+                continue
+            lost_output = effects.find_lost_output(execution)
+            if lost_output is None:
+                return execution
+        if lost_output is not None:
+            self._job.summary.changed_outputs.add(lost_output)
+        return None
+
+    def _report_changed_input(self, key: str) -> None:
         kind, name = stamps.split(key)
         if key != _LOST_RECORD and name not in self._job.effects.files:
-            noun = {stamps.VARIABLE: "the variable ", stamps.MODULE: "the module "}.get(kind, "")
-            self._job.summary.changed_inputs.add(noun + name)
+            self._job.summary.changed_inputs.add(_INPUT_NOUNS.get(kind, "") + name)
 
-    def _find_changed(
+    def _find_changed_task_input(self, session: Session, history: History) -> str | None:
+        """Returns the key of a changed input that the task has read, or that its process may have kept."""
+        for execution in history.executions:
+            changed = None
+            if execution.inputs:
+                changed = self._find_changed_input(session, execution.inputs.items(), execution)
+            if changed is None:
+                changed = self._find_changed_state_input(session, execution.state)
+            if changed is not None:
+                return changed
+        return None
+
+    def _find_changed_input(
         self, session: Session | None, inputs: Iterable[tuple[str, str]], reader: Execution | None = None
     ) -> str | None:
+        """Returns the first key whose stamp has changed. Environment variables are checked only with a session."""
         for key, stamp in inputs:
             if key.startswith(stamps.PATH_KINDS):
-                holds = self._job.effects.holds(key, stamp, reader)
+                if not self._job.effects.holds(key, stamp, reader):
+                    return key
             elif key.startswith(stamps.VARIABLE):
-                holds = session is None or self._job.options.resume_anyway or (key, stamp) in self._ask_workers(session)
-            else:
-                holds = not key.startswith(stamps.MODULE) or stamps.take(key) == stamp
-            if not holds:
+                if session is None or self._job.options.resume_anyway:
+                    continue
+                if (key, stamp) not in self._get_variable_stamps(session):
+                    return key
+            elif key.startswith(stamps.MODULE) and stamps.take(key) != stamp:
                 return key
         return None
 
-    def _find_changed_state(self, session: Session, state: bytes) -> str | None:
-        chain, known, states = [], self._states, self._contents.states
-        while state not in known and state in states:
-            chain.append(state)
-            state = states[state].parent
-        changed = known.get(state, _LOST_RECORD)
-        for state in reversed(chain):
-            changed = self._find_changed(session, states[state].inputs) if changed is None else changed
-            known[state] = changed
+    def _find_changed_state_input(self, session: Session, state_id: bytes) -> str | None:
+        """Returns the key of the first changed input in a process state and its ancestors."""
+        checked = self._changed_input_by_state
+        states = self._contents.states
+        unchecked_ids = []
+        ancestor_id = state_id
+        while ancestor_id not in checked and ancestor_id in states:
+            unchecked_ids.append(ancestor_id)
+            ancestor_id = states[ancestor_id].parent
+        changed = checked.get(ancestor_id, _LOST_RECORD)
+        for unchecked_id in reversed(unchecked_ids):
+            if changed is None:
+                changed = self._find_changed_input(session, states[unchecked_id].inputs)
+            checked[unchecked_id] = changed
         return changed
 
     def has_changed_input(self, session: Session | None = None) -> bool:
-        """True if a file that the job has not written has changed, or with a session, a variable."""
-        own = set(self._job.effects.files)
-        own.update(list(map(os.path.dirname, own)))
-        inputs = (it for it in self._contents.inputs() if stamps.split(it[0])[1] not in own)
-        changed = (each for each in inputs if self._find_changed(session, [each]) is not None)
-        return not all(self._is_listing_before_datasets(key, stamp) for key, stamp in changed)
+        """True if an input that the job has not written has changed. With a session, environment variables count."""
+        written_files = list(self._job.effects.files)
+        own_paths = set(written_files)
+        own_paths.update(os.path.dirname(path) for path in written_files)
+        for key, stamp in self._contents.inputs():
+            _, name = stamps.split(key)
+            if name in own_paths or self._find_changed_input(session, [(key, stamp)]) is None:
+                continue
+            if not self._is_listing_before_datasets(key, stamp):
+                return True
+        return False
 
     def _is_listing_before_datasets(self, key: str, stamp: str) -> bool:
-        """True for the listing of a folder that has since got only the outputs of Dask's writers in this job."""
+        """True for a listing of a folder whose only new entries were written by Dask's writers in this job."""
         kind, folder = stamps.split(key)
         if kind != stamps.LISTING:
             return False
+        names = self._list_dataset_entries(folder)
+        # The task may have listed the folder when the first of these entries were already there.
+        for seen_count in range(min(len(names), _LISTINGS_MAX)):
+            if stamps.of_listing(folder, removed=names[seen_count:]) == stamp:
+                return True
+        return False
+
+    def _list_dataset_entries(self, folder: str) -> list[str]:
+        """The names of a folder's entries that Dask's writers have written or written into, the earliest first."""
         prefix = os.path.join(folder, "")
         files = [file for _, file in self._contents.dataset_files if file.path.startswith(prefix)]
         files.sort(key=lambda file: file.time)
-        names = list(dict.fromkeys(file.path.removeprefix(prefix).partition("/")[0] for file in files))
-        # The task may have found the first outputs.
-        counts = range(min(len(names), _LISTINGS_MAX))
-        return any(stamps.of_listing(folder, removed=names[count:]) == stamp for count in counts)
+        names = [file.path.removeprefix(prefix).partition("/")[0] for file in files]
+        return list(dict.fromkeys(names))
 
-    def _ask_workers(self, session: Session) -> set[tuple[str, str]]:
-        """The stamps of the variables on any worker. Those that have yet to start are assumed to inherit them."""
-        if self._variables is None:
-            keys, answers = self._variable_keys, []
-            call = call_format.pickle_call(call_format.pickle_function(stamps.take_all), (keys,), {})
-            with contextlib.suppress(StarlingError):
-                addresses = [it["address"] for it in session.rpc("workers") if it["python"] == PYTHON]
-                for task in [session.run_on("run", call, {"workers": [address]}) for address in addresses]:
-                    task.wait()
-                    answers += [] if task.failure else [plain_results.load(task)]
-            self._variables = {
-                it for found in answers or [stamps.take_all(keys)] for it in zip(keys, found, strict=True)
-            }
-        return self._variables
+    def _get_variable_stamps(self, session: Session) -> set[tuple[str, str]]:
+        """The pairs of key and stamp that the recorded environment variables have on at least one worker."""
+        if self._variable_stamps is None:
+            keys = self._variable_keys
+            # Workers that have yet to start are assumed to inherit the client's environment.
+            answers = _take_stamps_on_workers(session, keys) or [stamps.take_all(keys)]
+            pairs: set[tuple[str, str]] = set()
+            for answer in answers:
+                pairs.update(zip(keys, answer, strict=True))
+            self._variable_stamps = pairs
+        return self._variable_stamps
 
     def forget_variables(self) -> None:
-        """Called when the workers are set up."""
-        self._variables = None
+        """Called when the program sets up the workers, which may change their environment variables."""
+        self._variable_stamps = None
+
+    # Samples. They explain misses: the summary names the first task that differs from that of the previous run.
 
     def wants_sample(self, label: str) -> bool:
-        return self._samples.get(label, 0) < _SAMPLES_PER_LABEL
+        return self._sample_counts.get(label, 0) < _SAMPLES_PER_LABEL
 
     def compare_sample(self, label: str, fingerprint: bytes) -> bool:
-        """Records one of the first tasks with this label. True if that of the previous run was another."""
+        """Records the hash of the n-th task with this label. Returns true if the previous run has recorded another."""
         if not self.wants_sample(label):
             return False
-        number = self._samples[label] = self._samples.get(label, 0) + 1
+        number = self._sample_counts.get(label, 0) + 1
+        self._sample_counts[label] = number
         key = digest(f"sample {number} {label}".encode(errors="replace"))
-        if (before := self._contents.notes.get(key)) != fingerprint:
-            self._job.append(Kind.NOTE, key, fingerprint)
-        return before not in (None, fingerprint)
+        previous = self._contents.notes.get(key)
+        if previous == fingerprint:
+            return False
+        self._job.append(Kind.NOTE, key, fingerprint)
+        return previous is not None
 
     def report_difference(self, label: str) -> None:
-        """Names the first task that is not the same as in the previous run."""
+        """Names a task that differs from the previous run in the summary, unless that already names one."""
         if not any(reason.startswith("the first task") for reason in self._job.summary.reasons):
             causes = "its code or arguments have changed, or contain the time or an unseeded random number"
             self._job.summary.count({f"the first task that differs from the previous run is `{label}`: {causes}": 0})
 
-    def loaders(self, session: Session, keys: Collection[bytes], expects_more: bool = False) -> dict[bytes, BoundCall]:
-        """The calls for those saved results that can be read. The others are dropped from the job's contents.
+    # Saved values.
 
-        This waits while workers verify the large ones. With `expects_more`, they verify all at once, in parallel.
+    def create_loaders(
+        self, session: Session, keys: Collection[bytes], expects_more: bool = False
+    ) -> dict[bytes, BoundCall]:
+        """Returns a call that loads each readable saved result. The other keys are dropped from the job's contents.
+
+        This waits while workers verify the large values. With `expects_more`, they verify all large values of the
+        journal in parallel, so that later calls need not wait.
         """
         values = self._contents.values
-        decoded = {key: saved.decode() for key in keys if (saved := values.get(key)) is not None}
-        extents = {key: it for key, (_, it) in decoded.items() if isinstance(it, Extent) and key not in self._verified}
-        if extents and expects_more and not self._has_verified_all:
+        decoded = {}
+        unverified = {}
+        for key in keys:
+            if (saved := values.get(key)) is None:
+                continue
+            info, storage = saved.decode()
+            decoded[key] = (info, storage)
+            if isinstance(storage, Extent) and key not in self._verified:
+                unverified[key] = storage
+        if unverified and expects_more and not self._has_verified_all:
             self._has_verified_all = True
-            others = ((key, saved.decode()[1]) for key, saved in list(values.items()) if key not in self._verified)
-            extents = {key: place for key, place in others if isinstance(place, Extent)}
-        if extents:
-            self._verify(session, extents)
-        found = {}
-        for key, (info, place) in decoded.items():
-            if key in values and (loader := self._loader(place, info.modules)) is not None:
-                found[key] = loader
-            else:
-                values.pop(key, None)
-        return found
+            unverified = self._find_extents(except_keys=self._verified)
+        if unverified:
+            self._verify(session, unverified)
 
-    def _loader(self, place: list[bytes] | Extent, module_names: Sequence[str]) -> BoundCall | None:
+        loaders = {}
+        for key, (info, storage) in decoded.items():
+            # `_verify` has removed the damaged values.
+            if key not in values:
+                continue
+            loader = self._create_loader(storage, info.modules)
+            if loader is None:
+                values.pop(key, None)
+            else:
+                loaders[key] = loader
+        return loaders
+
+    def _find_extents(self, except_keys: Container[bytes] = ()) -> dict[bytes, Extent]:
+        """Returns the extent of each large value, by its key."""
+        extents = {}
+        for key, saved in list(self._contents.values.items()):
+            if key in except_keys:
+                continue
+            _, storage = saved.decode()
+            if isinstance(storage, Extent):
+                extents[key] = storage
+        return extents
+
+    def _create_loader(self, storage: list[bytes] | Extent, module_names: Sequence[str]) -> BoundCall | None:
+        """Returns `None` if an old worker could not run the call."""
         classes = self._job.classes
-        if isinstance(place, Extent):
+        if isinstance(storage, Extent):
             modules = [sys.modules[name] for name in module_names if name in sys.modules]
-            return BoundCall(loading.load, (self._job.folder.location, place, dict(classes), modules), {})
-        head, buffers = place[0], list(map(bytearray, place[1:]))
-        if loading.CLASS_BY_VALUE not in head or not classes:
-            return BoundCall(pickle.loads, (head,), {"buffers": buffers} if buffers else {})
+            return BoundCall(loading.load, (self._job.folder.location, storage, dict(classes), modules), {})
+        pickled = storage[0]
+        # Arrays that are loaded from immutable buffers would be read-only.
+        buffers = list(map(bytearray, storage[1:]))
+        if loading.CLASS_BY_VALUE not in pickled or not classes:
+            kwargs = {"buffers": buffers} if buffers else {}
+            return BoundCall(pickle.loads, (pickled,), kwargs)
         if self._job.old_workers.are_present:
             return None
-        return BoundCall(loading.unpickle, ([head, *buffers], dict(classes)), {})
+        return BoundCall(loading.unpickle, ([pickled, *buffers], dict(classes)), {})
 
     def _verify(self, session: Session, extents: Mapping[bytes, Extent]) -> None:
-        """Workers read the values, since they must be able to, and together are faster than the client. These calls
-        bypass the queue: the program may add workers, or let their tasks finish, only after this submission."""
-        job, keys = self._job, sorted(extents, key=lambda key: extents[key][:2])
+        """Checks large values, and removes the unreadable ones from the job's contents.
+
+        Workers read the values, since they must be able to load them, and together are faster than the client. These
+        calls bypass the queue: the program may add workers, or let their tasks finish, only after this submission.
+        """
+        job = self._job
+        values = self._contents.values
+        keys = sorted(extents, key=lambda key: (extents[key].file, extents[key].offset))
         job.old_workers.check(session)
         if job.old_workers.are_present:
-            # They cannot load the values.
+            # Old workers cannot load large values.
             for key in keys:
-                self._contents.values.pop(key, None)
+                values.pop(key, None)
             return
-        workers = [worker for worker in session.rpc("workers") if worker["python"] == PYTHON]
-        addresses = [it["address"] for at in range(_CALLS_PER_WORKER) for it in workers if at < it["nthreads"]]
-        count = max(1, len(addresses)) * _VALUES_PER_CALL
-        for start in range(0, len(keys), count):
-            self._verify_round(session, {key: extents[key] for key in keys[start : start + count]}, addresses)
-        job.summary.count(
-            damaged=sum(self._contents.values.pop(key, None) is not None for key in keys if key not in self._verified)
-        )
+        addresses = _choose_verifiers(session)
+        round_size = max(1, len(addresses)) * _VALUES_PER_CALL
+        for start in range(0, len(keys), round_size):
+            round_extents = {key: extents[key] for key in keys[start : start + round_size]}
+            self._verify_round(session, round_extents, addresses)
+        damaged = 0
+        for key in keys:
+            if key not in self._verified and values.pop(key, None) is not None:
+                damaged += 1
+        job.summary.count(damaged=damaged)
 
     def _verify_round(self, session: Session, extents: Mapping[bytes, Extent], addresses: Sequence[str]) -> None:
-        keys, location = list(extents), self._job.folder.location
+        """Divides the values among one call for each address. Without workers, the client reads them itself."""
+        keys = list(extents)
+        location = self._job.folder.location
         if not addresses:
-            return self._verified.update(itertools.compress(keys, loading.find_intact(location, [*extents.values()])))
-        function, calls = call_format.pickle_function(loading.find_intact), []
-        for at, address in enumerate(addresses[: len(keys)]):
-            batch = keys[at :: len(addresses)]
-            call = call_format.pickle_call(function, (location, [extents[key] for key in batch]), {})
-            calls.append((batch, session.run_on("run", call, {"workers": [address]})))
-        for batch, task in calls:
+            are_intact = loading.find_intact(location, list(extents.values()))
+            self._verified.update(itertools.compress(keys, are_intact))
+            return
+        function = call_format.pickle_function(loading.find_intact)
+        started = []
+        for index, address in enumerate(addresses[: len(keys)]):
+            batch = keys[index :: len(addresses)]
+            batch_extents = [extents[key] for key in batch]
+            call = call_format.pickle_call(function, (location, batch_extents), {})
+            task = session.run_on("run", call, {"workers": [address]})
+            started.append((batch, task))
+        for batch, task in started:
             task.wait()
-            self._verified.update(() if task.failure else itertools.compress(batch, plain_results.load(task)))
+            if not task.failure:
+                are_intact = plain_results.load(task)
+                self._verified.update(itertools.compress(batch, are_intact))
 
     def drop_unreadable(self, error: Exception) -> bool:
-        """True for the error of a verified value that has become unreadable, as when the journal was deleted. No large
-        value is used after that."""
+        """Returns true if the error says that a verified value has become unreadable, as when the journal is deleted.
+
+        All large values are then dropped, so that the next attempt computes them.
+        """
         if not isinstance(error, ResumeError) or classify(error).kind is not FailureKind.SAVED_RESULT_LOST:
             return False
-        values = self._contents.values
-        for key in [key for key, saved in list(values.items()) if isinstance(saved.decode()[1], Extent)]:
-            values.pop(key, None)
+        for key in self._find_extents():
+            self._contents.values.pop(key, None)
         self._job.summary.count(damaged=1)
         return True
+
+
+def _list_workers(session: Session) -> list[dict[str, Any]]:
+    """The descriptions of the workers that can run this client's calls."""
+    return [worker for worker in session.rpc("workers") if worker["python"] == PYTHON_VERSION]
+
+
+def _choose_verifiers(session: Session) -> list[str]:
+    """Returns a worker's address for each parallel call. The workers alternate, so that few calls are spread too."""
+    workers = _list_workers(session)
+    addresses = []
+    for thread in range(_CALLS_PER_WORKER):
+        for worker in workers:
+            if thread < worker["nthreads"]:
+                addresses.append(worker["address"])
+    return addresses
+
+
+def _take_stamps_on_workers(session: Session, keys: list[str]) -> list[list[str]]:
+    """Returns the stamps of these inputs from each worker that answers."""
+    call = call_format.pickle_call(call_format.pickle_function(stamps.take_all), (keys,), {})
+    answers = []
+    with contextlib.suppress(StarlingError):
+        tasks = [session.run_on("run", call, {"workers": [worker["address"]]}) for worker in _list_workers(session)]
+        for task in tasks:
+            task.wait()
+            if not task.failure:
+                answers.append(plain_results.load(task))
+    return answers
 
 
 def _find_changed_output(
     execution: Execution, key: bytes, outputs: Sequence[Outputs], set_aside: Mapping[str, object]
 ) -> str | None:
-    for each, saved in itertools.zip_longest(outputs, execution.writes.get(key.hex(), ())[: len(outputs)]):
+    """Returns the name of the first output of a known writer that does not have its recorded stamps."""
+    recorded = execution.writes.get(key.hex(), ())
+    for output, recorded_stamps in itertools.zip_longest(outputs, recorded[: len(outputs)]):
+        is_intact = False
+        # The stamps may be missing, and a store's library may raise any error. An output that cannot be verified
+        # counts as changed, so its task runs again.
         with contextlib.suppress(Exception):
-            if each.is_intact(saved, set_aside):
-                continue
-        return each.name
+            is_intact = output.is_intact(recorded_stamps, set_aside)
+        if not is_intact:
+            return output.name
     return None
-
-
-class OldWorkers:
-    """Finds the workers of an earlier release, which can neither save nor load results."""
-
-    def __init__(self) -> None:
-        self.are_present = False
-        self._lock = threading.Lock()
-        # The addresses of the workers that were asked.
-        self._sessions: weakref.WeakKeyDictionary[Session, set[str]] = weakref.WeakKeyDictionary()
-
-    def watch(self, session: Session) -> None:
-        """For a cluster whose workers may have another release."""
-        self._sessions.setdefault(session, set())
-
-    def check(self, session: Session) -> None:
-        """Asks the workers that have joined since the last call, and warns once."""
-        if (known := self._sessions.get(session)) is None or session.is_over:
-            return
-        with self._lock, contextlib.suppress(StarlingError, TimeoutError):
-            probes = {}
-            for worker in session.rpc("workers", _PROBE_SECONDS):
-                if worker["python"] == PYTHON and worker["address"] not in known:
-                    known.add(worker["address"])
-                    call = call_format.pickle_call(call_format.pickle_function(eval), (_CAN_SAVE, {}), {})
-                    probes[worker["name"]] = session.run_on("run", call, {"workers": [worker["address"]]})
-            for name, probe in probes.items():
-                probe.wait(_PROBE_SECONDS)
-                if probe.failure is None and plain_results.load(probe) is False and not self.are_present:
-                    self.are_present = True
-                    text = f"the worker {name!r} has an older release, and saves no results in the journal: upgrade it"
-                    show_warning(text)
-
-    def check_all(self) -> None:
-        for session in list(self._sessions):
-            self.check(session)

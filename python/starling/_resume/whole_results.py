@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
 
 from dask.core import flatten
 
@@ -23,127 +23,196 @@ from starling._resume.journal_run import JournalRun
 from starling._resume.observing import stamps
 
 _SAVED_SECONDS_MIN: Final = 0.1
+"""The result of a quicker computation is saved only if it is annotated with `resume=True`."""
 _SAVED_BYTES_PER_SECOND: Final = 10e6
-"""A result is saved if the computation took a second for so many of its bytes."""
+"""Without that annotation, a saved result has at most this many bytes for each second of its computation."""
 
 
 def fingerprint_collections(
     job: JournalRun, session: Session, collections: Sequence[Any], with_stamps: bool
 ) -> bytes | None:
-    """A hash of what computes these collections, without the draws of their impure tasks, and with or without the
-    stamps of their input files. `None` if they cannot be resumed. Nothing is submitted, except by Dask's optimizer."""
+    """Returns a hash of the tasks that compute these collections, or `None` if they cannot be resumed.
+
+    The hash leaves out the draws of impure tasks. With `with_stamps`, it covers the stamps of the input files. Nothing
+    is submitted, except by Dask's optimizer.
+    """
     settings = _passes.read_settings(has_journal=True)
     lowered, _ = _passes.lower_collections(list(collections), optimize_graph=False, finalize=False, settings=settings)
     traits = Traits()
-    fingerprint = _fingerprint_graph(Describer(job, session, lowered.graph, {}), list(flatten(lowered.keys)), traits)
+    describer = Describer(job, session, lowered.graph, existing={})
+    fingerprint = _fingerprint_graph(describer, list(flatten(lowered.keys)), traits)
     if with_stamps:
-        paths = [(path, _stamp(path)) for path, is_argument in sorted(traits.paths.items()) if is_argument]
-        fingerprint = digest(fingerprint + traits.input_stamps + repr(paths).encode())
-        # Which tasks have read that input is not known here.
+        argument_paths = sorted(path for path, is_argument in traits.paths.items() if is_argument)
+        path_stamps = [(path, _stamp_file(path)) for path in argument_paths]
+        fingerprint = digest(fingerprint + traits.input_stamps + repr(path_stamps).encode())
+        # It is not known here which tasks have read a changed input, so any such input changes the hash.
         if job.is_resuming and job.hits.has_changed_input(session):
             fingerprint = digest(fingerprint + b"%d" % job.run)
     return None if traits.obstacle else fingerprint
 
 
-def _stamp(path: str) -> str | None:
-    found = stamps.status(os.path.expanduser(path))
-    return None if found == stamps.MISSING else found
+def _stamp_file(path: str) -> str | None:
+    """Returns `None` for a missing file."""
+    stamp = stamps.status(os.path.expanduser(path))
+    return None if stamp == stamps.MISSING else stamp
 
 
 def _fingerprint_graph(describer: Describer, keys: list[Any], traits: Traits) -> bytes:
-    """Adds the traits of all tasks to `traits`."""
+    """Hashes the tasks that `keys` need, and adds their traits to `traits`."""
     tasks = describer.describe_all(keys)
-    numbers = {key: number for number, key in enumerate(tasks)}
-    parts = []
-    for local, inputs, task_traits in tasks.values():
-        parts.append(b"%b %a" % (local or b"", inputs is NOT_A_TASK or [numbers[name] for name in inputs]))
+    # Keys differ between runs, so a task is referred to by its position.
+    positions = {key: position for position, key in enumerate(tasks)}
+    lines = []
+    for local_id, inputs, task_traits in tasks.values():
+        if inputs is NOT_A_TASK:
+            # This word marks a value or a future. Stored journals have hashed it, so it cannot change.
+            encoded_inputs = b"True"
+        else:
+            input_positions = [positions[input_key] for input_key in inputs]
+            encoded_inputs = b"%a" % input_positions
+        lines.append(b"%b %b" % (local_id or b"", encoded_inputs))
         if task_traits is not None:
             traits.merge(task_traits)
-    return digest(b"\n".join([*parts, b"%a" % [numbers[key] for key in keys]]))
+    lines.append(b"%a" % [positions[key] for key in keys])
+    return digest(b"\n".join(lines))
 
 
 def compute_frames(job: JournalRun, session: Session, roots: list[Any], compute: Callable[[], Any]) -> Any:
-    """Returns `compute()`, which may use the engine, or its result in an earlier run.
+    """Returns `compute()`, which may use the engine, or the result that an earlier run has saved for these expressions.
 
-    The rows of a query need not have the same partitions in each run, so nothing less than the whole can be reused.
+    A query may partition its rows differently in each run, so only its whole result can be reused.
     """
     try:
-        key, file_stamps = _find_key(job, session, roots)
+        key, file_stamps = _find_result_key(job, session, roots)
     except Exception:
         # The computation reports what is wrong with the expressions. Its Python tasks may still be resumed.
         return compute()
     job.check_environment()
     if (saved := job.contents.values.get(key)) is not None:
-        place = saved.decode()[1]
+        _, storage = saved.decode()
         try:
-            if isinstance(place, Extent):
-                results = loading.load(job.folder.location, place, job.classes)
-            else:
-                results = loading.unpickle([place[0], *map(bytearray, place[1:])], job.classes)
+            results = _load_results(job, storage)
         except Exception:
+            # Unpickling may raise any error. The result is then computed again.
             job.summary.count(damaged=1)
         else:
             job.summary.count(tasks=1, resumed=1)
             return results
+
     started = time.perf_counter()
     results = compute()
     seconds = time.perf_counter() - started
     job.summary.count(tasks=1)
-    if (
-        job.is_saving
-        and seconds >= (0 if identity.current_annotation() else _SAVED_SECONDS_MIN)
-        and (
-            # Otherwise the computation has outputs, which only the records of its tasks can verify.
-            all(_stamp(path) == stamp for path, stamp in file_stamps.items())
-        )
-    ):
-        _save(job, key, results, seconds)
+    if job.is_saving:
+        _save_if_worthwhile(job, key, results, seconds, file_stamps)
     return results
 
 
-def _save(job: JournalRun, key: bytes, results: Any, seconds: float) -> None:
+def _load_results(job: JournalRun, storage: list[bytes] | Extent) -> Any:
+    if isinstance(storage, Extent):
+        return loading.load(job.folder.location, storage, job.classes)
+    pickled, *buffers = storage
+    writable_buffers = [bytearray(buffer) for buffer in buffers]
+    return loading.unpickle([pickled, *writable_buffers], job.classes)
+
+
+def _save_if_worthwhile(
+    job: JournalRun, key: bytes, results: Any, seconds: float, file_stamps: Mapping[str, str | None]
+) -> None:
+    is_annotated = bool(identity.current_annotation())
+    if not is_annotated and seconds < _SAVED_SECONDS_MIN:
+        return
+    if any(_stamp_file(path) != stamp for path, stamp in file_stamps.items()):
+        # The computation has outputs, which only the records of its tasks can verify.
+        return
+
     from dask.sizeof import sizeof
 
-    if not identity.current_annotation() and sizeof(results) > seconds * _SAVED_BYTES_PER_SECOND:
+    if not is_annotated and sizeof(results) > seconds * _SAVED_BYTES_PER_SECOND:
         return
     try:
         pieces = serialization.dumps_result(results)
     except TypeError:
+        # The result cannot be pickled.
         return
     job.writer.append_value(key, ValueInfo("dataframe", seconds), pieces)
     job.writer.flush()
 
 
-def _find_key(job: JournalRun, session: Session, roots: list[Any]) -> tuple[bytes, dict[str, str | None]]:
-    """Hashes the operations, and the tasks of the sources, which name their files. Also returns their stamps."""
-    hasher, traits = Hasher(job), Traits()
-    hashes: dict[int, str] = {}
+class _ResultKey(NamedTuple):
+    key: bytes
+    """The key under which the whole result is saved."""
+    file_stamps: dict[str, str | None]
+    """The stamps of the files that the expressions name, before the computation."""
 
-    def visit(expression: Any) -> str:
-        if id(expression) not in hashes:
-            inputs = set(map(id, expression.dependencies()))
-            if type(expression).__name__ == "FromPandas":
-                raise NotResumableError("hashing the data would cost as much as most queries")
-            if inputs:
-                operands = ((True, visit(it)) if id(it) in inputs else (False, it) for it in expression.operands)
-                hashed = digest(hasher.encode([type(expression), *operands], traits))
-            else:
-                source = expression.lower_completely()
-                lowered = _passes.lower(source, source.__dask_keys__(), _passes.read_settings(has_journal=True))
-                describer = Describer(job, session, lowered.graph, {})
-                hashed = _fingerprint_graph(describer, list(flatten(lowered.keys)), traits)
-                hasher.has_user_code |= describer.hasher.has_user_code
-            hashes[id(expression)] = hashed.hex()
-        return hashes[id(expression)]
 
-    fingerprint = digest(" ".join(["frames", *map(visit, roots)]).encode() + session.code.reloads)
-    if traits.obstacle or traits.is_impure or traits.outputs or identity.current_annotation() in (False,):
+def _find_result_key(job: JournalRun, session: Session, roots: list[Any]) -> _ResultKey:
+    """Raises `NotResumableError` if the result must not be reused as a whole."""
+    hasher = _ExpressionHasher(job, session)
+    root_hashes = [hasher.hash_expression(root) for root in roots]
+    fingerprint = digest(" ".join(["frames", *root_hashes]).encode() + session.code.reloads)
+    traits = hasher.traits
+    # The annotation is `None` by default, and may be 0 in place of `False`.
+    is_opted_out = identity.current_annotation() in (False,)
+    if traits.obstacle or traits.is_impure or traits.outputs or is_opted_out:
         raise NotResumableError(traits.obstacle)
     if hasher.has_user_code:
         raise NotResumableError("only the records of its tasks say what the user's functions have touched")
     with job.lock:
-        occurrence = job.occurrences[hash(fingerprint)] = job.occurrences.get(hash(fingerprint), -1) + 1
-    file_stamps = {path: _stamp(path) for path in sorted(traits.paths)}
+        occurrence = job.occurrences.get(hash(fingerprint), -1) + 1
+        job.occurrences[hash(fingerprint)] = occurrence
+    fingerprint = digest(b"%b %d" % (fingerprint, occurrence))
+
+    file_stamps = {path: _stamp_file(path) for path in sorted(traits.paths)}
     traits.input_stamps += repr(file_stamps).encode()
-    traits.input_name = traits.input_name or next(iter(file_stamps), "")
-    return identity.add_input_stamps(job, digest(b"%b %d" % (fingerprint, occurrence)), traits), file_stamps
+    if not traits.input_name:
+        traits.input_name = next(iter(file_stamps), "")
+    return _ResultKey(identity.add_input_stamps(job, fingerprint, traits), file_stamps)
+
+
+class _ExpressionHasher:
+    """Hashes the expressions of Dask's data frames: an operation by its operands, and a source by its tasks."""
+
+    def __init__(self, job: JournalRun, session: Session) -> None:
+        self._job = job
+        self._session = session
+        self._hasher = Hasher(job)
+        self._hashes_by_id: dict[int, str] = {}
+        self._sources_have_user_code = False
+        self.traits = Traits()
+        """The merged traits of all expressions that were hashed."""
+
+    @property
+    def has_user_code(self) -> bool:
+        return self._hasher.has_user_code or self._sources_have_user_code
+
+    def hash_expression(self, expression: Any) -> str:
+        """Returns the hash in hexadecimal."""
+        if id(expression) in self._hashes_by_id:
+            return self._hashes_by_id[id(expression)]
+        input_ids = {id(dependency) for dependency in expression.dependencies()}
+        if type(expression).__name__ == "FromPandas":
+            raise NotResumableError("hashing the data would cost as much as most queries")
+        hashed = self._hash_operation(expression, input_ids) if input_ids else self._hash_source(expression)
+        self._hashes_by_id[id(expression)] = hashed.hex()
+        return hashed.hex()
+
+    def _hash_operation(self, expression: Any, input_ids: set[int]) -> bytes:
+        values: list[Any] = [type(expression)]
+        for operand in expression.operands:
+            # The flag tells the hash of an input from an operand that is an equal string.
+            if id(operand) in input_ids:
+                values.append((True, self.hash_expression(operand)))
+            else:
+                values.append((False, operand))
+        return digest(self._hasher.encode(values, self.traits))
+
+    def _hash_source(self, expression: Any) -> bytes:
+        """A source is lowered to tasks, because these name its files."""
+        source = expression.lower_completely()
+        lowered = _passes.lower(source, source.__dask_keys__(), _passes.read_settings(has_journal=True))
+        describer = Describer(self._job, self._session, lowered.graph, existing={})
+        hashed = _fingerprint_graph(describer, list(flatten(lowered.keys)), self.traits)
+        if describer.hasher.has_user_code:
+            self._sources_have_user_code = True
+        return hashed
