@@ -14,7 +14,7 @@ from starling import Client
 from starling._blocks import settings
 from starling._dask_compat import lazy_lowering
 from starling._graph import pipeline, templates
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 
 SIZES = (80, 240)
 
@@ -51,7 +51,7 @@ def client() -> Iterator[Client]:
 @pytest.mark.parametrize("shape", SHAPES)  # type: ignore[untyped-decorator]
 def test_planning_is_linear(client: Client, shape: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pipeline, "submit_steps", discard_steps)
-    monkeypatch.setattr(Target, "expected_threads", lambda _: 1)
+    monkeypatch.setattr(TargetCluster, "expected_threads", lambda _: 1)
     # Graphs of the sizes from which these apply would take minutes to trace.
     monkeypatch.setattr(lazy_lowering, "_BLOCKS_MIN", 1)
     monkeypatch.setattr(templates, "_WIDTH_MIN", 1)

@@ -11,7 +11,7 @@ from inventory import classify, dask_api, page, table
 
 from starling._distributed import resolve
 from starling._settings import jobqueue, options
-from starling._settings.support import Status
+from starling._settings.support import SupportStatus
 from starling._settings.table import SETTINGS
 
 
@@ -29,7 +29,7 @@ def test_what_does_not_work_has_a_reason_or_advice():
     supports = [entry.support for entry in classify.entries() if entry.support] + [
         it.support for it in SETTINGS.values()
     ]
-    assert all(support.text for support in supports if support.status is not Status.WORKS)
+    assert all(support.text for support in supports if support.status is not SupportStatus.WORKS)
 
 
 def test_a_parameter_that_is_missing_or_never_read_is_unclassified():

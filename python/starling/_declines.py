@@ -11,7 +11,7 @@ OBSERVED_BY_JOURNAL: Final = "a journal observes each task"
 OLDER_NODE: Final = "a node runs an earlier release"
 
 
-class Decline:
+class DeclineCount:
     """How often a pass has given one reason."""
 
     def __init__(self, first_key: Hashable | None) -> None:
@@ -19,7 +19,7 @@ class Decline:
         self.count = 0
 
 
-_declines: Final = contextvars.ContextVar[dict[str, Decline] | None]("declines", default=None)
+_declines: Final = contextvars.ContextVar[dict[str, DeclineCount] | None]("declines", default=None)
 
 
 def note_decline(reason: str, key: Hashable | None = None) -> None:
@@ -30,13 +30,13 @@ def note_decline(reason: str, key: Hashable | None = None) -> None:
     """
     declines = _declines.get()
     if declines is not None:
-        declines.setdefault(reason, Decline(key)).count += 1
+        declines.setdefault(reason, DeclineCount(key)).count += 1
 
 
 @contextlib.contextmanager
-def collect_declines() -> Iterator[dict[str, Decline]]:
+def collect_declines() -> Iterator[dict[str, DeclineCount]]:
     """Gives the declines that this thread notes within the block, by reason."""
-    declines: dict[str, Decline] = {}
+    declines: dict[str, DeclineCount] = {}
     token = _declines.set(declines)
     try:
         yield declines

@@ -24,7 +24,7 @@ from starling._graph.order import order_tasks
 from starling._graph.pipeline import LAZY_LOWERING, LoweringPass, Pass, PassSettings, read_pass_settings, run_lowering
 from starling._graph.speculation import find_speculative
 from starling._graph.splitting import split_outputs
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 from starling._graph.templates import find_wide_layers
 from starling._graph.writes import find_writes
 from starling._shuffle.exchanges import find_exchanges
@@ -60,7 +60,7 @@ def take_shortcuts(lowered: Lowered) -> Graph:
     return task_shortcuts.take_shortcuts(lowered)
 
 
-def find_updates_in_place(graph: TaskGraph, target: Target) -> None:
+def find_updates_in_place(graph: TaskGraph, target: TargetCluster) -> None:
     if "zarr" in sys.modules:
         from starling._graph.in_place import updates_remote_array
 
@@ -71,11 +71,11 @@ def _assume_update_in_place(graph: TaskGraph) -> None:
     graph.keeps_slots = True
 
 
-def mark_checkpoints(graph: TaskGraph, target: Target) -> None:
+def mark_checkpoints(graph: TaskGraph, target: TargetCluster) -> None:
     graph.saver.mark_checkpoints(graph, target)
 
 
-def localize_rechunks(graph: TaskGraph, target: Target) -> None:
+def localize_rechunks(graph: TaskGraph, target: TargetCluster) -> None:
     if "starling._shuffle.arrays.rechunk" not in sys.modules or not graph.block_bytes:
         return
     if graph.saver.observes_tasks or graph.checkpoints or graph.retained or graph.earlier:
@@ -86,14 +86,14 @@ def localize_rechunks(graph: TaskGraph, target: Target) -> None:
     read_sources_whole(graph, target)
 
 
-def join_halos(graph: TaskGraph, target: Target) -> None:
+def join_halos(graph: TaskGraph, target: TargetCluster) -> None:
     if graph.block_bytes:
         from starling._shuffle import halos
 
         halos.join_halos(graph, target)
 
 
-def mark_partitions(graph: TaskGraph, target: Target) -> None:
+def mark_partitions(graph: TaskGraph, target: TargetCluster) -> None:
     if "dask.bag" in sys.modules:
         from starling._graph import bag_partitions
 

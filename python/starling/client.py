@@ -30,7 +30,7 @@ from starling._client.methods.submit import _argument as _argument
 from starling._client.user_code import CodeOptions
 from starling._clusters.deploy import connecting
 from starling._clusters.deploy.companion import Companion, startup_hooks
-from starling._clusters.takeover.target import Target
+from starling._clusters.takeover.target import CandidateScheduler
 from starling._computations.entry_points import publish_last
 from starling._core import addresses, event_loop, open_clients, seen_failures, task_context, thread_context
 from starling._core.assignable import assignable_property
@@ -176,7 +176,7 @@ class Client(
         self._owned: Companion | Cluster | Takeover | None = None
         names_secret = bool(secret_file or insecure)
         security = options.get("security")
-        target = Target.of(address, security)
+        target = CandidateScheduler.of(address, security)
         if target:
             address = target.address
         elif not isinstance(address, (Cluster, type)):
@@ -265,7 +265,9 @@ class Client(
             self.__exit__(None, None, None)
             raise
 
-    def _take_over(self, target: Target, name: str | None, timeout: float | str | None, names_secret: bool) -> bool:
+    def _take_over(
+        self, target: CandidateScheduler, name: str | None, timeout: float | str | None, names_secret: bool
+    ) -> bool:
         """Connects inside Dask's cluster. False if the target is none."""
         from starling._clusters.takeover.dask_cluster import ClientSetting, take_over
 

@@ -37,7 +37,7 @@ from starling._graph.options import with_annotations
 from starling._graph.pickling import Runners
 from starling._graph.pipeline import PassSettings, submit_graph
 from starling._graph.planning_notice import PlanningNotice
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 from starling._graph.writes import writing_keys
 from starling._protocol import call_format, serialization
 from starling._shuffle.stages import Staging, submit_in_stages
@@ -266,7 +266,7 @@ def _get_large_results(
 
 
 def _join_submitter(
-    target: Target, annotations: Mapping[str, Any], options: Mapping[str, Any], settings: PassSettings
+    target: TargetCluster, annotations: Mapping[str, Any], options: Mapping[str, Any], settings: PassSettings
 ) -> large_results.SubmitJoin:
     options = with_annotations(options)
 
@@ -277,8 +277,8 @@ def _join_submitter(
     return submit_join
 
 
-def _target_of(client: Client) -> Target:
-    return Target(client, is_local=type(client.cluster) is LocalCluster)
+def _target_of(client: Client) -> TargetCluster:
+    return TargetCluster(client, is_local=type(client.cluster) is LocalCluster)
 
 
 def _read_settings(client: Client) -> PassSettings:

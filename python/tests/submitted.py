@@ -10,7 +10,7 @@ import pytest
 
 from starling import Client
 from starling._protocol import wire
-from starling._protocol.wire import Frame
+from starling._protocol.wire import ReceivedFrame
 
 
 def on_submit(client: Client, monkeypatch: pytest.MonkeyPatch, callback: Callable[[bytes], None]) -> None:
@@ -30,10 +30,12 @@ def on_submit(client: Client, monkeypatch: pytest.MonkeyPatch, callback: Callabl
     monkeypatch.setattr(connection, "send", intercept)
 
 
-def split_submit_all(frame: Frame) -> list[Frame]:
+def split_submit_all(frame: ReceivedFrame) -> list[ReceivedFrame]:
     """A `SUBMIT` for each call of a `SUBMIT_ALL`."""
     options_bytes, count = struct.unpack_from("<II", frame.body)
     at = 8 + options_bytes + 8 * count
     numbers, head, *tails = wire.split(frame.body[at:])
     calls = zip(wire.numbers_of(numbers), tails, strict=True)
-    return [Frame(wire.SUBMIT, 0, task, frame.body[:at] + wire.encode([head + tail])[0], -1) for task, tail in calls]
+    return [
+        ReceivedFrame(wire.SUBMIT, 0, task, frame.body[:at] + wire.encode([head + tail])[0], -1) for task, tail in calls
+    ]

@@ -11,15 +11,15 @@ from inventory import classify
 from inventory.table import NOT_IN_MANUAL
 from starling._distributed import refused
 from starling._settings import options, table
-from starling._settings.support import Status, Support, warns
+from starling._settings.support import Support, SupportStatus, warns
 
 PAGE: Final = Path(__file__).parents[3] / "docs" / "reference" / "dask-names.md"
 _MARKER: Final = "<!-- `python/libraries/check --page` generates the rest of this page. -->\n"
 _CLUSTER: Final = re.compile(r"^\w*Cluster")
 _HEADINGS: Final = {
-    Status.WORKS: "in Starling",
-    Status.WARNS: "warns, or is refused",
-    Status.NO_EFFECT: "is accepted, and cannot matter",
+    SupportStatus.WORKS: "in Starling",
+    SupportStatus.WARNS: "warns, or is refused",
+    SupportStatus.NO_EFFECT: "is accepted, and cannot matter",
 }
 
 
@@ -55,7 +55,9 @@ def _sections() -> Iterator[str]:
     for command, known in (("scheduler", options.SCHEDULER_OPTIONS), ("worker", options.WORKER_OPTIONS)):
         yield f"## Options of `dask {command}`\n"
         yield f"`starling {command} --help` describes those that work.\n"
-        yield from _tables({name: it.support for name, it in known.items() if it.support.status is not Status.WORKS})
+        yield from _tables(
+            {name: it.support for name, it in known.items() if it.support.status is not SupportStatus.WORKS}
+        )
 
 
 def _tables(supports: Mapping[str, Support]) -> Iterator[str]:
@@ -89,7 +91,7 @@ def _is_shown(entry: classify.Entry) -> bool:
     """False for what works as in Dask, is missing, or concerns no user."""
     if entry.support is None or entry.is_missing or entry.support in NOT_IN_MANUAL:
         return False
-    return entry.support.status is not Status.WORKS or entry.row is not None
+    return entry.support.status is not SupportStatus.WORKS or entry.row is not None
 
 
 def _collapse_sections(supports: Mapping[str, Support]) -> dict[str, Support]:

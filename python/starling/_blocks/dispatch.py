@@ -24,7 +24,7 @@ from starling._blocks.rules.partials import COMPOSED, reduces_concatenation
 from starling._blocks.rules.storage import Encoded, split_decoders
 from starling._dask_compat.block_functions import is_toolz
 from starling._dask_compat.foreign_sources import is_foreign_source
-from starling._dask_compat.known_functions import Access, KnownFunction, Role, Rule, record_of, unwrap
+from starling._dask_compat.known_functions import Access, CallRole, KnownFunction, Rule, record_of, unwrap
 from starling._fallbacks import Failure
 from starling._protocol import main_thread
 from starling._protocol.fused_steps import to_owned
@@ -81,7 +81,7 @@ class Dispatcher:
             if outcome == "declined":
                 # Its parts have been counted.
                 return result
-        elif record is not None and record.role is Role.READS_BLOCK:
+        elif record is not None and record.role is CallRole.READS_BLOCK:
             result = self._read_by_library(function, args, kwargs)
         else:
             result = self._call_original(function, args, kwargs)
@@ -115,7 +115,9 @@ class Dispatcher:
         try:
             is_worthwhile = rule.is_for_any_size or self._is_large(rule, args)
             require(is_worthwhile, "the block is small, or not a plain NumPy array")
-            require(record.role is Role.COLLECTS or can_report_errors(), "numpy.errstate asks for more than warnings")
+            require(
+                record.role is CallRole.COLLECTS or can_report_errors(), "numpy.errstate asks for more than warnings"
+            )
             # Each task has its own composition, and all share the check.
             checks.require_checked(record, function.first.func if record is COMPOSED else function)
             result = self._apply(rule, function, args, kwargs)
@@ -151,7 +153,7 @@ class Dispatcher:
         return function(*map(force, args), **kwargs)
 
     def _count(self, record: KnownFunction | None, function: Original, outcome: Outcome, reason: str) -> None:
-        if record is not None and record.role is Role.COLLECTS and outcome != "failed":
+        if record is not None and record.role is CallRole.COLLECTS and outcome != "failed":
             return
         label = label_of(function)
         self.counts[_kind_of(label, outcome, reason)] += 1

@@ -15,7 +15,7 @@ from starling._blocks.program import NO_RESULT, Call, Program, StoredProgram
 from starling._blocks.rules import storage
 from starling._blocks.selections.pushing import push_selections
 from starling._dask_compat.foreign_sources import is_foreign_source
-from starling._dask_compat.known_functions import Access, Role, record_of
+from starling._dask_compat.known_functions import Access, CallRole, record_of
 from starling._protocol import unneeded
 from starling._protocol.task_keys import step_reporter
 
@@ -84,7 +84,7 @@ def _find_last_foreign_read(program: Program, values: Sequence[object]) -> int:
         while type(function) is functools.partial:
             function = function.func
         record = record_of(function)
-        if record is None or record.role is not Role.READS_BLOCK:
+        if record is None or record.role is not CallRole.READS_BLOCK:
             continue
         source = call.operands[1]
         if source >= len(values):
@@ -114,7 +114,7 @@ def _announce_reads(program: Program, values: Sequence[object]) -> None:
             break
         if not call.keywords and max(call.operands) < len(values):
             record = record_of(values[call.function])
-            if record is not None and record.role is Role.READS_BLOCK:
+            if record is not None and record.role is CallRole.READS_BLOCK:
                 reads.append(call)
     if len(reads) < 2:
         # A single read has nothing to overlap with.

@@ -10,7 +10,7 @@ from starling._dask_compat.known_functions import register_with_numpy
 from starling._declines import OBSERVED_BY_JOURNAL, note_decline
 from starling._graph.fusion import fusible_keys
 from starling._graph.graph import TaskGraph
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 from starling._settings.native import Mode, read_settings
 
 _JOINED_BYTES_PER_TASK: Final = 1024
@@ -22,7 +22,7 @@ _ALWAYS_JOINED_BYTES: Final = 1024 * 1024
 register_with_numpy(lambda: importlib.import_module("starling._blocks.rules"))
 
 
-def mirror_products(graph: TaskGraph, target: Target) -> None:
+def mirror_products(graph: TaskGraph, target: TargetCluster) -> None:
     """Derives the blocks below the diagonal of a symmetric product from those above it."""
     if not may_have_symmetric_product(graph):
         return
@@ -41,7 +41,7 @@ def may_have_symmetric_product(graph: TaskGraph) -> bool:
     return "transpose" in operations and not operations.isdisjoint(("matmul", "tensordot"))
 
 
-def rewrite_blocks(graph: TaskGraph, target: Target) -> None:
+def rewrite_blocks(graph: TaskGraph, target: TargetCluster) -> None:
     """Fuses the tasks of arrays, lets their workers apply the rules, and batches those that are still small."""
     if not graph.block_bytes:
         return
@@ -73,7 +73,7 @@ def _may_batch(graph: TaskGraph) -> bool:
     return is_large and not graph.saver.observes_tasks and settings.allows_batches()
 
 
-def join_unknown(graph: TaskGraph, target: Target) -> None:
+def join_unknown(graph: TaskGraph, target: TargetCluster) -> None:
     """Runs the known steps before and after an unknown function in its task."""
     if not graph.block_bytes:
         return

@@ -48,7 +48,7 @@ class BuildError(Exception):
     """The message has no credentials."""
 
 
-class Installation(NamedTuple):
+class UvInstallation(NamedTuple):
     """A complete environment."""
 
     folder: Path
@@ -58,7 +58,7 @@ class Installation(NamedTuple):
     """The entry is not evicted while this is open."""
 
 
-def install(environment: Environment, sender: str) -> Installation:
+def install(environment: Environment, sender: str) -> UvInstallation:
     """Builds an environment, unless the cache has it."""
     interpreter = [os.path.realpath(sys.executable), sys.version, platform.machine(), *map(str, _PACKAGES)]
     name = hashlib.blake2b(json.dumps([environment, interpreter]).encode(), digest_size=16).hexdigest()
@@ -67,7 +67,7 @@ def install(environment: Environment, sender: str) -> Installation:
         while (record := _lock_record(folder)) is None:
             _build_once(environment, folder, sender)
             _evict(folder.parent)
-        return Installation(folder, json.load(record), record)
+        return UvInstallation(folder, json.load(record), record)
     except OSError as error:
         raise BuildError(f"{error}: name a writable folder that supports locks in {_CACHE_VARIABLE}") from None
 

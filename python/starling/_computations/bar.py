@@ -117,7 +117,7 @@ class Bar:
                     self._finish(self._screen, find_files)
 
     def _finish(self, screen: Screen, find_files: FileFinder | None) -> None:
-        from starling._computations.text import Summary, printable
+        from starling._computations.text import ComputationSummary, printable
 
         computations = self._computations
         is_abandoned = self._unlisted is not None and self._unlisted.outcome == "released"
@@ -131,7 +131,9 @@ class Bar:
         advice = None if find_files is None else _advise(computations[0], find_files)
         if self._has_drawn or advice is not None:
             earlier = [computation for computation in self._earlier if computation.ended_at is not None]
-            screen.finish(Summary.of(computations, earlier) if self._has_drawn else None, advice and printable(advice))
+            screen.finish(
+                ComputationSummary.of(computations, earlier) if self._has_drawn else None, advice and printable(advice)
+            )
 
 
 def computations_of(tasks: Iterable[Task]) -> set[LiveComputation] | None:

@@ -78,7 +78,7 @@ def _describe_time_left(estimates: Sequence[TimeLeft | None]) -> str:
 
 
 @dataclasses.dataclass(frozen=True)
-class Summary:
+class ComputationSummary:
     """The outcome, duration and task counts of computations that have ended."""
 
     count: int
@@ -88,7 +88,7 @@ class Summary:
     counts: Counts | None
 
     @classmethod
-    def of(cls, computations: Sequence[LiveComputation], earlier: Sequence[LiveComputation] = ()) -> Summary:
+    def of(cls, computations: Sequence[LiveComputation], earlier: Sequence[LiveComputation] = ()) -> ComputationSummary:
         """Summarizes computations that have run at the same time. `earlier` is as in :func:`describe_progress`."""
         outcomes = {computation.outcome for computation in computations}
         outcome = next(candidate for candidate in _VERBS if candidate in outcomes)
@@ -99,12 +99,12 @@ class Summary:
         seconds = max(computation.seconds for computation in computations)
         return cls(len(counted), outcome, seconds, counts)
 
-    def followed_by(self, later: Summary) -> Summary:
+    def followed_by(self, later: ComputationSummary) -> ComputationSummary:
         """Combines this summary with that of computations that ran afterwards."""
         counts = None
         if self.counts is not None and later.counts is not None:
             counts = Counts.of_all([self.counts, later.counts])
-        return Summary(self.count + later.count, later.outcome, self.seconds + later.seconds, counts)
+        return ComputationSummary(self.count + later.count, later.outcome, self.seconds + later.seconds, counts)
 
     def describe(self) -> str:
         """Returns the summary line, as in "Done in 3.0 s | 9 tasks | load 2.0 s"."""

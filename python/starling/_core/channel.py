@@ -27,7 +27,7 @@ from starling._core.rpc_request import RpcRequest
 from starling._core.task import FINISHED, LOST, PENDING, Failure, Fetch, RaisedFailure, Task
 from starling._protocol import error_format, wire
 from starling._protocol.task_keys import TaskKeys
-from starling._protocol.wire import Connection, Frame, Value
+from starling._protocol.wire import Connection, ReceivedFrame, Value
 
 _COMPLETION_KINDS: Final = (wire.VALUE, wire.ENDED, wire.FAILED)
 _OUTSIDE_OF_TASKS: Final = contextlib.nullcontext()
@@ -142,7 +142,7 @@ class Channel:
             text = f"the connection to the cluster broke: {error}"
         self.lose(text)
 
-    def handle(self, frames: Sequence[Frame]) -> None:
+    def handle(self, frames: Sequence[ReceivedFrame]) -> None:
         """Dispatches the frames addressed to a client, and ignores all others."""
         callbacks: list[Callable[[], None]] = []
         with self._lock:

@@ -10,7 +10,7 @@ from starling._core import open_clients
 if TYPE_CHECKING:
     from starling._core.task import Task
     from starling._graph.graph import TaskGraph
-    from starling._graph.target import Target
+    from starling._graph.target import TargetCluster
     from starling._protocol.call_format import PickledFunction
     from starling._resume.calls import ResumableCalls
 
@@ -46,7 +46,7 @@ class JournalHooks:
         """What submits the calls of one `submit` or `map` in place of the session."""
         return None
 
-    def plan_graph(self, graph: TaskGraph, target: Target) -> None:
+    def plan_graph(self, graph: TaskGraph, target: TargetCluster) -> None:
         """May replace tasks by their saved results, and set the graph's `saver`."""
 
     def compute_frames(self, roots: list[Any], compute: Callable[[], Any]) -> Any:

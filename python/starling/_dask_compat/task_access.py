@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from starling._dask_compat import block_functions
 from starling._dask_compat.flat_tasks import flatten_with_keys
-from starling._dask_compat.known_functions import Access, Source, record_of
+from starling._dask_compat.known_functions import Access, ReaderSource, record_of
 from starling._dask_compat.lazy_tasks import BatchTask, ChainTask, LayerTask
 from starling._dask_compat.sources import Repeat, class_name, repeat_for
 from starling._protocol import serialization
@@ -98,7 +98,7 @@ class SourceFinder(AccessFinder):
         record = record_of(function)
         if record is None or record.access is not Access.READS:
             return super()._of_function(function)
-        if record.source not in (Source.PARQUET_PARTS, Source.ORC_PARTS):
+        if record.source not in (ReaderSource.PARQUET_PARTS, ReaderSource.ORC_PARTS):
             # Its source is among the other values of the task.
             return Access.NONE
         members = dict(vars(function))

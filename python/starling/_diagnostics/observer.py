@@ -13,7 +13,7 @@ from starling._diagnostics.task_stream import TaskStreamReader
 
 
 @dataclasses.dataclass
-class Changes:
+class ClusterChanges:
     """What has happened between two reads."""
 
     added_workers: list[str]
@@ -41,15 +41,15 @@ class Observer:
             self._tasks = (self._tasks or TaskStreamReader(self._session)) if "transition" in hooks else None
             self._events = (self._events or EventReader(self._session)) if "log_event" in hooks else None
 
-    def read(self) -> Changes:
+    def read(self) -> ClusterChanges:
         """The changes since the last call."""
         with self._lock:
             tasks = self._tasks.read() if self._tasks else []
             events = self._events.read() if self._events else []
             if self._workers is None:
-                return Changes([], [], tasks, events)
+                return ClusterChanges([], [], tasks, events)
             before, self._workers = self._workers, self._addresses()
-            return Changes(sorted(self._workers - before), sorted(before - self._workers), tasks, events)
+            return ClusterChanges(sorted(self._workers - before), sorted(before - self._workers), tasks, events)
 
     def _addresses(self) -> set[str]:
         return {worker["address"] for worker in self._session.rpc("workers")}

@@ -46,7 +46,7 @@ from starling._frames.tasks.file_inspection import FileInspector
 from starling._frames.write.writing import ReadError
 from starling._graph.deferred_tasks import can_defer
 from starling._protocol.failure_kinds import FailureKind, classify
-from starling._settings.native import Mode, Settings, read_settings
+from starling._settings.native import Mode, NativeSettings, read_settings
 from starling.errors import NativeError, NativeWarning, StarlingError
 from starling.future import Future
 
@@ -264,7 +264,7 @@ def report_unavailable(roots: list[Expr], reason: str) -> None:
         fallback.warn_unavailable(reason)
 
 
-def _would_benefit_from_engine(roots: list[Expr], settings: Settings) -> bool:
+def _would_benefit_from_engine(roots: list[Expr], settings: NativeSettings) -> bool:
     try:
         CostModel(settings.nbytes_min).check_inputs(roots)
     except Decline:
@@ -276,7 +276,7 @@ def _would_benefit_from_engine(roots: list[Expr], settings: Settings) -> bool:
 
 
 def _run(
-    client: Client, first: Plan, settings: Settings, options: Mapping[str, Any], is_deferred: bool = False
+    client: Client, first: Plan, settings: NativeSettings, options: Mapping[str, Any], is_deferred: bool = False
 ) -> list[Expr] | None:
     """Runs or defers the native fragments. Returns the remaining expressions, or None if tasks must run everything."""
 
@@ -299,7 +299,7 @@ def _run(
     return outcome.roots if isinstance(outcome, Done) else None
 
 
-def _report(client: Client, outcome: Done | UseTasks, settings: Settings) -> None:
+def _report(client: Client, outcome: Done | UseTasks, settings: NativeSettings) -> None:
     """Counts the outcome, shows it on the dashboard, and warns. Raises if the mode does not let tasks take over."""
     plan = outcome.plan
     _, reason, detail, error = outcome if isinstance(outcome, UseTasks) else (None, None, None, None)
@@ -320,7 +320,7 @@ def _report(client: Client, outcome: Done | UseTasks, settings: Settings) -> Non
     fallback.warn_changed(plan.request.upstream_changes)
 
 
-def _report_failure(plan: Plan, error: Exception, settings: Settings) -> None:
+def _report_failure(plan: Plan, error: Exception, settings: NativeSettings) -> None:
     if isinstance(error, ReadError):
         raise error.error from None
     if settings.mode is Mode.REQUIRE:
@@ -335,7 +335,7 @@ def _report_failure(plan: Plan, error: Exception, settings: Settings) -> None:
     error.__traceback__ = None
 
 
-def _defer(client: Client, plan: Plan, settings: Settings) -> list[Expr]:
+def _defer(client: Client, plan: Plan, settings: NativeSettings) -> list[Expr]:
     """The computation counts as native from now on, unless the engine fails later."""
 
     def on_failure(outcome: UseTasks) -> None:

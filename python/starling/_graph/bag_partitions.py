@@ -7,11 +7,11 @@ from starling._dask_compat.graphs import GraphNode, Task
 from starling._declines import OBSERVED_BY_JOURNAL, OLDER_NODE, note_decline
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.splitting import selection_of
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 from starling._protocol.fresh_lists import mark_intermediate
 
 
-def mark_partitions(graph: TaskGraph, target: Target) -> None:
+def mark_partitions(graph: TaskGraph, target: TargetCluster) -> None:
     """Wraps the last step of each task that may give such a partition."""
     if graph.saver.observes_tasks:
         note_decline(OBSERVED_BY_JOURNAL)

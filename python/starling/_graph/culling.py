@@ -9,10 +9,10 @@ from dask.core import flatten
 
 from starling._dask_compat.graphs import GraphNode
 from starling._graph.graph import Key, TaskGraph
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 
 
-def cull_tasks(graph: TaskGraph, target: Target) -> None:
+def cull_tasks(graph: TaskGraph, target: TargetCluster) -> None:
     """Removes the tasks that are unneeded or already on the cluster, and sets `graph.outputs` and `graph.actors`."""
     actors = graph.options.get("actors")
     # The option may name tasks that are culled.

@@ -18,7 +18,7 @@ from starling._dask_compat.graphs import GraphNode, Task
 from starling._dask_compat.known_functions import file_functions, record_of
 from starling._dask_compat.lazy_tasks import ChainTask, LayerTask
 from starling._graph.graph import Key, TaskGraph
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 from starling._protocol import serialization
 
 _FRAMEWORKS: Final = sys.stdlib_module_names | {
@@ -43,7 +43,7 @@ _LEAVES: Final = frozenset((*serialization.PLAIN, slice))
 _Names = tuple[str, ...]
 
 
-def find_function_names(graph: TaskGraph, target: Target) -> None:
+def find_function_names(graph: TaskGraph, target: TargetCluster) -> None:
     """Sets `graph.function_names`, `graph.users_calls` and `graph.reads`."""
     finder = _NameFinder()
     names_by_key = finder.of_blocks(graph)

@@ -23,7 +23,7 @@ from starling._dask_compat.lazy_tasks import BatchTask
 from starling._declines import OLDER_NODE, note_decline
 from starling._graph.graph import PLACEMENT_OPTIONS, STEP_OPTIONS, TaskGraph
 from starling._graph.step_facts import StepFacts
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 
 _STEPS_MAX: Final = 16
 """The maximum number of steps per group. If its process dies, all of them are recomputed."""
@@ -37,13 +37,13 @@ def is_fusion_active() -> bool:
     return config.get("optimization.fuse.active", None) is not False
 
 
-def fusible_keys(graph: TaskGraph, target: Target) -> set[Any]:
+def fusible_keys(graph: TaskGraph, target: TargetCluster) -> set[Any]:
     """The tasks that may be merged with any other of them."""
     fusible, own_options = _find_fusible(graph, target)
     return fusible - own_options.keys() if own_options else fusible
 
 
-def _find_fusible(graph: TaskGraph, target: Target) -> tuple[set[Any], dict[Any, Any]]:
+def _find_fusible(graph: TaskGraph, target: TargetCluster) -> tuple[set[Any], dict[Any, Any]]:
     """The tasks of arrays, frames and bags that may run anywhere, and the step options of those whose annotations
     differ from the call's options. Delayed calls, whose keys are strings, are never fused."""
     if target.session.keys.are_sent:
@@ -69,7 +69,7 @@ def _find_fusible(graph: TaskGraph, target: Target) -> tuple[set[Any], dict[Any,
     return blocks, own_options
 
 
-def fuse_tasks(graph: TaskGraph, target: Target) -> None:
+def fuse_tasks(graph: TaskGraph, target: TargetCluster) -> None:
     """Sets `graph.groups`."""
     fusible, own_options = _find_fusible(graph, target)
     if not fusible:

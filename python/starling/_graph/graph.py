@@ -15,7 +15,7 @@ from starling._dask_compat.graphs import Alias, GraphNode
 from starling._dask_compat.lazy_tasks import ChainTask
 
 if TYPE_CHECKING:
-    from starling._graph.target import Target
+    from starling._graph.target import TargetCluster
     from starling.future import Future
 
 Key: TypeAlias = Any
@@ -56,7 +56,7 @@ class OutputSaver:
     observes_tasks = False
     """True if each task runs by itself, and any output may be given to a later run."""
 
-    def mark_checkpoints(self, graph: TaskGraph, target: Target) -> None:
+    def mark_checkpoints(self, graph: TaskGraph, target: TargetCluster) -> None:
         """The pass that sets `checkpoints`."""
 
     def is_saved_whole(self, key: Key) -> bool:

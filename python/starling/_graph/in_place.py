@@ -9,7 +9,7 @@ from typing import Any
 from starling._dask_compat import remote_access
 from starling._dask_compat.flat_tasks import Kind, flatten_with_keys
 from starling._dask_compat.graphs import TASK_CLASSES, DataNode
-from starling._dask_compat.known_functions import Role, Writing, record_of
+from starling._dask_compat.known_functions import CallRole, Writing, record_of
 from starling._dask_compat.lazy_tasks import ChainTask, LayerTask, LazyTask, flatten_node
 from starling._graph.graph import TaskGraph
 
@@ -51,7 +51,7 @@ def _accesses_of(graph: TaskGraph, node: Any) -> Iterator[tuple[str | None, bool
 
     for operands, _ in task.structure.calls:
         record = record_of(value_of(operands[0]))
-        if record is not None and record.role is Role.READS_BLOCK:
+        if record is not None and record.role is CallRole.READS_BLOCK:
             yield remote_access.remote_array_of(value_of(operands[1])), False
         elif record is not None and record.writing is Writing.IN_PLACE:
             yield remote_access.remote_array_of(value_of(operands[2])), True

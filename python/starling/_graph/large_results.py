@@ -33,7 +33,7 @@ from starling._dask_compat.task_access import AccessFinder
 from starling._graph.deferred_tasks import can_defer, defer
 from starling._graph.graph import Key, layer_of
 from starling._graph.submitting import register_keys
-from starling._graph.target import UNGUARDED_BYTES, Target
+from starling._graph.target import UNGUARDED_BYTES, TargetCluster
 from starling.future import Future
 
 _JOINING_FUNCTIONS: Final = {
@@ -95,7 +95,7 @@ class LargeResult:
 
 
 def find_large_results(
-    lowered: Lowered, arrays: Mapping[Hashable, ArrayLayer], target: Target, may_assume_sizes: bool
+    lowered: Lowered, arrays: Mapping[Hashable, ArrayLayer], target: TargetCluster, may_assume_sizes: bool
 ) -> dict[Key, LargeResult]:
     """Among the wanted keys. Unless `may_assume_sizes`, only arrays of a known shape count."""
     found = {}
@@ -167,7 +167,7 @@ def _position_of(key: Key) -> list[int]:
 
 
 def join_large_results(
-    futures: dict[Key, Future], results: Mapping[Key, LargeResult], target: Target, submit_join: SubmitJoin
+    futures: dict[Key, Future], results: Mapping[Key, LargeResult], target: TargetCluster, submit_join: SubmitJoin
 ) -> dict[Key, Any]:
     """Returns the values of the results that the client has joined, and adds the futures of the others to `futures`.
 
@@ -196,7 +196,7 @@ def join_large_results(
 
 
 def join_later(
-    futures: Mapping[Key, Future], key: Key, result: LargeResult, target: Target, submit_join: SubmitJoin
+    futures: Mapping[Key, Future], key: Key, result: LargeResult, target: TargetCluster, submit_join: SubmitJoin
 ) -> Future:
     """Returns the result's future at once. It fails with `MemoryError` if the partitions fit no worker."""
     client: Any = target.client
@@ -254,7 +254,7 @@ def _refuse_future_if_too_large(result: LargeResult, limits: Collection[int]) ->
 def _wait_and_measure(
     futures: Mapping[Key, Future],
     results: Collection[LargeResult],
-    target: Target,
+    target: TargetCluster,
     check: Callable[[LargeResult], None],
 ) -> Future | None:
     """Waits for all futures, or returns the first that fails. It calls `check` as the results grow, so that one which
@@ -299,7 +299,7 @@ class _DoneKeys:
         return [self._keys.popleft() for _ in range(len(self._keys))]
 
 
-def _measure(tasks: Mapping[Key, ClusterTask], results: Collection[LargeResult], target: Target) -> None:
+def _measure(tasks: Mapping[Key, ClusterTask], results: Collection[LargeResult], target: TargetCluster) -> None:
     """Adds the sizes of these finished tasks to their results. One that has been lost meanwhile is left out."""
     sizes = dict(target.session.rpc("nbytes", tasks=[task.number for task in tasks.values()]))
     for result in results:

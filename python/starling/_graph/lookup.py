@@ -8,10 +8,10 @@ from starling._core.keys import has_token
 from starling._core.session import Session
 from starling._dask_compat.graphs import dependents_of, reachable
 from starling._graph.graph import Key, TaskGraph, layer_of
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 
 
-def look_up_futures(graph: TaskGraph, target: Target) -> None:
+def look_up_futures(graph: TaskGraph, target: TargetCluster) -> None:
     """Reuses the tasks of live futures, unless their keys are ambiguous or their results are lost."""
     session = target.session
     found = session.find_all(graph.nodes)
@@ -21,7 +21,7 @@ def look_up_futures(graph: TaskGraph, target: Target) -> None:
     graph.existing |= graph.earlier
 
 
-def bind_inputs(graph: TaskGraph, target: Target) -> None:
+def bind_inputs(graph: TaskGraph, target: TargetCluster) -> None:
     """Finds the future of each key that the graph needs but does not define. Raises `KeyError` if one has none."""
     for key in itertools.filterfalse(graph.nodes.__contains__, graph.order):
         if key not in graph.existing:

@@ -7,13 +7,13 @@ from collections.abc import Collection
 from typing import Any, Final
 
 from starling._graph.graph import Key, TaskGraph
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 
 _ORDERED_MIN: Final = 8
 """The graph size from which ordering is worth an RPC."""
 
 
-def order_tasks(graph: TaskGraph, target: Target) -> None:
+def order_tasks(graph: TaskGraph, target: TargetCluster) -> None:
     """Sorts the needed keys topologically, so that few outputs exist at a time. Raises `RuntimeError` for a cycle."""
     numbers: dict[Any, int] = {}
     ends, inputs = array.array("I"), array.array("I")

@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 
 from starling._dask_compat.lazy_tasks import LazyTask
 from starling._dask_compat.lowered import Graph, Lowered
-from starling._declines import Decline, collect_declines
+from starling._declines import DeclineCount, collect_declines
 from starling._graph.graph import TaskGraph
 
 _T = TypeVar("_T")
@@ -40,7 +40,7 @@ def _milliseconds_since(started: float) -> float:
     return 1000 * (time.perf_counter() - started)
 
 
-def _describe_decline(reason: str, decline: Decline) -> str:
+def _describe_decline(reason: str, decline: DeclineCount) -> str:
     details = []
     if decline.count > 1:
         details.append(f"{decline.count} times")

@@ -18,7 +18,7 @@ from starling._fallbacks import DELIBERATE, STRICT_VARIABLE, Failure
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.pickling import Runners, pickle_tasks
 from starling._graph.submitting import submit_steps
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 from starling.future import Future
 
 LAZY_LOWERING: Final = "lower_lazily"
@@ -32,7 +32,7 @@ logger: Final = logging.getLogger("starling.passes")
 
 @dataclasses.dataclass(frozen=True)
 class Pass:
-    run: Callable[[TaskGraph, Target], None]
+    run: Callable[[TaskGraph, TargetCluster], None]
     """Updates the graph in place. It may query the cluster, but submits no task."""
     is_optional: bool = False
     """True if it only gains speed, so that it has a switch, and its failure does not fail the computation."""
@@ -120,7 +120,7 @@ def _run_lowering_pass(lowering_pass: LoweringPass, lowered: Lowered, settings: 
 
 
 def submit_graph(
-    graph: TaskGraph, target: Target, runners: Runners, passes: Sequence[Pass], settings: PassSettings
+    graph: TaskGraph, target: TargetCluster, runners: Runners, passes: Sequence[Pass], settings: PassSettings
 ) -> dict[Key, Future]:
     """Submits what the wanted keys need, and returns their futures."""
     with paused_gc():
@@ -128,7 +128,7 @@ def submit_graph(
     return submit_steps(graph, target, pickle_tasks(graph, runners))
 
 
-def run_passes(graph: TaskGraph, target: Target, passes: Sequence[Pass], settings: PassSettings) -> None:
+def run_passes(graph: TaskGraph, target: TargetCluster, passes: Sequence[Pass], settings: PassSettings) -> None:
     """An optional pass that fails may have done half of its work, so all start again without it."""
     given = graph.mark()
     failures: dict[Pass, Failure] = {}
@@ -146,7 +146,11 @@ class _FailedPass(NamedTuple):
 
 
 def _run_until_failure(
-    graph: TaskGraph, target: Target, passes: Sequence[Pass], settings: PassSettings, failed_passes: Collection[Pass]
+    graph: TaskGraph,
+    target: TargetCluster,
+    passes: Sequence[Pass],
+    settings: PassSettings,
+    failed_passes: Collection[Pass],
 ) -> _FailedPass | None:
     validator = None
     if settings.validates:
@@ -175,7 +179,7 @@ def _run_until_failure(
     return None
 
 
-def _run_logged(graph_pass: Pass, graph: TaskGraph, target: Target) -> None:
+def _run_logged(graph_pass: Pass, graph: TaskGraph, target: TargetCluster) -> None:
     from starling._graph.pass_log import describe_graph, run_logged
 
     before = graph.save()

@@ -12,10 +12,10 @@ from starling._dask_compat.known_functions import Access
 from starling._dask_compat.task_access import AccessFinder, SourceFinder
 from starling._declines import note_decline
 from starling._graph.graph import Key, TaskGraph
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 
 
-def find_speculative(graph: TaskGraph, target: Target) -> None:
+def find_speculative(graph: TaskGraph, target: TargetCluster) -> None:
     """Sets `graph.speculative`."""
     choices = {graph.resolve(key): choice for key, choice in (graph.annotations.get("speculative") or {}).items()}
     common_choice = graph.options.get("speculative")

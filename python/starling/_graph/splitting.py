@@ -13,10 +13,10 @@ from typing import Any
 from starling._dask_compat.graphs import TASK_CLASSES, Alias, GraphNode, TaskRef
 from starling._dask_compat.graphs import Task as DaskTask
 from starling._graph.graph import Item, Key, TaskGraph
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 
 
-def split_outputs(graph: TaskGraph, target: Target) -> None:
+def split_outputs(graph: TaskGraph, target: TargetCluster) -> None:
     """Finds the tasks whose dependents all select items, and numbers the parts."""
     selected: dict[Key, set[Item]] = {}
     others = []

@@ -22,7 +22,7 @@ from starling._graph.steps import (
     SubmitCall,
     SubmitInputSet,
 )
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 from starling._protocol import call_bundles, call_format, task_keys
 from starling._protocol.call_format import PickledCall
 from starling.actor import submit_actor
@@ -32,7 +32,7 @@ _WRITES_PER_MARK: Final = 256
 """Each mark ends a batch of submissions to the scheduler, and the client holds the outputs of unmarked writes."""
 
 
-def submit_steps(graph: TaskGraph, target: Target, steps: Iterable[Step]) -> dict[Key, Future]:
+def submit_steps(graph: TaskGraph, target: TargetCluster, steps: Iterable[Step]) -> dict[Key, Future]:
     """Returns the future of each wanted key. The client holds no other task, so the cluster frees their outputs."""
     submitted: MutableMapping[Any, Task] = weakref.WeakKeyDictionary() if graph.releases_early else {}
     tasks = _send_steps(graph, target, steps, submitted)
@@ -41,7 +41,7 @@ def submit_steps(graph: TaskGraph, target: Target, steps: Iterable[Step]) -> dic
 
 
 def _send_steps(
-    graph: TaskGraph, target: Target, steps: Iterable[Step], submitted: MutableMapping[Any, Any]
+    graph: TaskGraph, target: TargetCluster, steps: Iterable[Step], submitted: MutableMapping[Any, Any]
 ) -> dict[Key, Task]:
     """Returns the task of each wanted key. `submitted` gets the task of each step's output."""
     session = target.session

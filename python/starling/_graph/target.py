@@ -19,7 +19,7 @@ _THREADS_ASSUMED: Final = 256
 """The minimum thread count assumed for a multi-machine cluster, which may scale up during a computation."""
 
 
-class Target:
+class TargetCluster:
     """A client, with the RPCs through which graph passes query its cluster."""
 
     def __init__(self, client: ClientBase, is_local: bool) -> None:

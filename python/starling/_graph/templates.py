@@ -24,7 +24,7 @@ from starling._dask_compat.graphs import TASK_CLASSES, GraphNode, Task
 from starling._dask_compat.lazy_tasks import ChainTask, LayerTask
 from starling._graph.call_lists import compile_pattern, pickle_template
 from starling._graph.graph import Key, TaskGraph
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 from starling._protocol import call_format, wire
 from starling._protocol.call_format import PickledFunction
 from starling._protocol.load_hooks import SHARED_CALLS_MIN, may_load_slowly
@@ -50,7 +50,7 @@ _TemplateStep: TypeAlias = tuple[Any, tuple[int, ...] | None, tuple[Pattern, ...
 outputs it takes, and its patterns."""
 
 
-def find_wide_layers(graph: TaskGraph, target: Target) -> None:
+def find_wide_layers(graph: TaskGraph, target: TargetCluster) -> None:
     """Sets `graph.wide_layers` and `graph.slow_layers`."""
     if len(graph.nodes) < min(_WIDTH_MIN, SHARED_CALLS_MIN):
         return

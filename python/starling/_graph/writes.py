@@ -8,10 +8,10 @@ from starling._dask_compat.graphs import TASK_CLASSES, GraphNode, Task
 from starling._dask_compat.known_functions import Access
 from starling._dask_compat.task_access import AccessFinder
 from starling._graph.graph import Key, TaskGraph
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 
 
-def find_writes(graph: TaskGraph, target: Target) -> None:
+def find_writes(graph: TaskGraph, target: TargetCluster) -> None:
     """Sets `graph.writes`."""
     graph.writes = writing_keys(graph.nodes)
     if graph.writes:

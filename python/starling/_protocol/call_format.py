@@ -258,7 +258,7 @@ def pickle_arguments(args: Any, kwargs: Any, first: Iterable[Input] = (), functi
     except TypeError as error:
         from starling._protocol import unpicklable
 
-        call = args if function is None else unpicklable.Call(function, args, kwargs or {})
+        call = args if function is None else unpicklable.CallAsTask(function, args, kwargs or {})
         dumps = functools.partial(serialization.dumps_with_futures, reduce_future=inputs.reduce)
         if error.__cause__ and (message := unpicklable.explain(call, error.__cause__, dumps, name_of)):
             error.args = (message,)

@@ -15,7 +15,7 @@ _DEPTH_MAX: Final = 20
 _ITEMS_MAX: Final = 10_000
 
 
-class Call(NamedTuple):
+class CallAsTask(NamedTuple):
     """It has the attributes of Dask's tasks."""
 
     func: Any
@@ -56,8 +56,8 @@ def _can_pickle(value: object, dumps: Callable[[object], object]) -> bool:
 
 
 def _parts_of(value: Any, name_of: Callable[[Any], str]) -> Iterator[_Part]:
-    if isinstance(value, Call) or _is_task_of_dask(value):
-        yield from _parts_of_call(Call(value.func, value.args, value.kwargs), name_of)
+    if isinstance(value, CallAsTask) or _is_task_of_dask(value):
+        yield from _parts_of_call(CallAsTask(value.func, value.args, value.kwargs), name_of)
     elif isinstance(value, (list, tuple, set)):
         yield from map(_Part, value)
     elif isinstance(value, dict):
@@ -65,10 +65,10 @@ def _parts_of(value: Any, name_of: Callable[[Any], str]) -> Iterator[_Part]:
 
 
 def _is_task_of_dask(value: object) -> bool:
-    return type(value).__module__.startswith("dask.") and all(hasattr(value, name) for name in Call._fields)
+    return type(value).__module__.startswith("dask.") and all(hasattr(value, name) for name in CallAsTask._fields)
 
 
-def _parts_of_call(call: Call, name_of: Callable[[Any], str]) -> Iterator[_Part]:
+def _parts_of_call(call: CallAsTask, name_of: Callable[[Any], str]) -> Iterator[_Part]:
     name = name_of(call.func)
     # Dask and Starling wrap calls and containers in calls of their own, which mean nothing to the user.
     is_wrapper = str(getattr(call.func, "__module__", "")).startswith((TASK_MODULE, "starling."))

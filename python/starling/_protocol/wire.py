@@ -129,7 +129,7 @@ Buffer: TypeAlias = bytes | bytearray | memoryview
 _Share: TypeAlias = Callable[[Sequence[Buffer]], tuple[Sequence[int], int]]
 
 
-class Frame(NamedTuple):
+class ReceivedFrame(NamedTuple):
     """A received frame. The consumer must close the descriptor, which is -1 if there is none."""
 
     kind: int
@@ -308,7 +308,7 @@ class Connection:
                 return None
             raise
 
-    def receive(self) -> list[Frame] | None:
+    def receive(self) -> list[ReceivedFrame] | None:
         """Waits for frames. `None` at the end of the connection."""
         while True:
             try:
@@ -369,12 +369,12 @@ def split(body: bytes) -> list[bytes]:
     return [body[start:end] for start, end in itertools.pairwise(ranges)]
 
 
-def inputs_of(frame: Frame) -> Sequence[Received]:
+def inputs_of(frame: ReceivedFrame) -> Sequence[Received]:
     """The values of an INPUT or INPUTS."""
     return split(frame.body) if frame.kind == INPUTS else [Value(frame.body, frame.descriptor, frame.number)]
 
 
-def frames_of(data: bytes) -> list[Frame]:
+def frames_of(data: bytes) -> list[ReceivedFrame]:
     """Parses data that consists of complete frames without descriptors."""
     return _parse_frames(data, deque())[0]
 
@@ -387,9 +387,9 @@ def _has_frame(data: bytearray) -> bool:
     return bool(_HEADER_BYTES + length <= len(data) or (length > BODY_MAX and descriptors != _LONG_BODY))
 
 
-def _parse_frames(data: bytes, descriptors: deque[int]) -> tuple[list[Frame], int]:
+def _parse_frames(data: bytes, descriptors: deque[int]) -> tuple[list[ReceivedFrame], int]:
     """Parses the complete frames at the start of the data. Also returns the offset where they end."""
-    frames: list[Frame] = []
+    frames: list[ReceivedFrame] = []
     at, end = 0, len(data)
     while (body := at + _HEADER_BYTES) <= end:
         length, kind, has_descriptor, flags, number = HEADER.unpack_from(data, at)
@@ -404,7 +404,7 @@ def _parse_frames(data: bytes, descriptors: deque[int]) -> tuple[list[Frame], in
         at = body + length
         fields = kind, flags, number, data[body:at], descriptors.popleft() if has_descriptor else -1
         # Twice as fast as `Frame(*fields)`.
-        frames.append(tuple.__new__(Frame, fields))
+        frames.append(tuple.__new__(ReceivedFrame, fields))
     return frames, at
 
 
@@ -481,7 +481,7 @@ def value_frame(
     return HEADER.pack(length, kind, descriptor >= 0, flags, number) + before + block, descriptor
 
 
-def encode_frame(frame: Frame) -> bytes:
+def encode_frame(frame: ReceivedFrame) -> bytes:
     """A received frame, for forwarding together with its descriptor."""
     descriptors = _LONG_BODY if len(frame.body) > BODY_MAX else frame.descriptor >= 0
     return HEADER.pack(len(frame.body), frame.kind, descriptors, frame.flags, frame.number) + frame.body
@@ -498,7 +498,7 @@ def forwarding_frame(kind: int, number: int, value: Received) -> tuple[bytes, in
     if isinstance(value, bytes) or value._attached is not None:
         return value_frame(kind, number, pieces_of(value))
     body, descriptor = value.block()
-    return encode_frame(Frame(kind, 0, number, body, descriptor)), descriptor
+    return encode_frame(ReceivedFrame(kind, 0, number, body, descriptor)), descriptor
 
 
 def _too_long(length: int) -> ValueError:

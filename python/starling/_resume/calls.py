@@ -16,7 +16,7 @@ from starling._protocol import call_format, serialization
 from starling._protocol.call_format import PickledCall, PickledFunction
 from starling._protocol.wire import Buffer
 from starling._resume.fingerprints import identity, rules
-from starling._resume.fingerprints.hashing import NUMBERS, Facts, Hasher
+from starling._resume.fingerprints.hashing import NUMBERS, HashedFacts, Hasher
 from starling._resume.fingerprints.identity import NO_TRAITS, JournalEntry, Traits
 from starling._resume.fingerprints.rules import BoundCall
 from starling._resume.journal import save_requests
@@ -50,7 +50,7 @@ _SHARED_DRAW: Final = int(Priority.SHARED_DRAW)
 
 def fingerprint_scattered_value(job: JournalRun, task: Task, value: Any) -> None:
     """Sets the fingerprint of the task that stands for a scattered value."""
-    facts = Facts()
+    facts = HashedFacts()
     encoded = Hasher(job).encode([value], facts)
     fingerprint = digest(b"data" + encoded)
     task.fingerprint = (fingerprint, facts) if facts else fingerprint
@@ -61,7 +61,7 @@ class HashedFunction(NamedTuple):
 
     prefix: bytes
     """The hash of the function and the keyword arguments. Each call's fingerprint is a hash that begins with it."""
-    facts: Facts
+    facts: HashedFacts
     has_rule: bool
     """True for a known reader or writer."""
     has_numeric_keywords: bool
@@ -139,7 +139,7 @@ class ResumableCalls:
         job.check_environment()
 
     def _hash_function(self, hasher: Hasher) -> HashedFunction:
-        facts = Facts()
+        facts = HashedFacts()
         encoded = hasher.encode([self._func], facts)
         encoded += hasher.encode(self._kwargs.items(), facts)
         return HashedFunction(
@@ -352,7 +352,7 @@ class ResumableCalls:
         request = identity.encode_save_request(job, call.entry.receipt, _NEVER, save_requests.NO_FILES, is_writer)
         pickled_call = self._pickled_function.call(call.arguments)
         task = self._session.submit(call.key, pickled_call, options, save_request=request)
-        task.fingerprint = (call.lineage, Facts(obstacle=obstacle))
+        task.fingerprint = (call.lineage, HashedFacts(obstacle=obstacle))
         job.summary.count({obstacle: 1}, tasks=1)
         return task
 

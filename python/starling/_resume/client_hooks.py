@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from starling._core.session import Session
     from starling._core.task import Task
     from starling._graph.graph import TaskGraph
-    from starling._graph.target import Target
+    from starling._graph.target import TargetCluster
     from starling._protocol.call_format import PickledFunction
     from starling._resume.journal_run import JournalRun
     from starling._resume.summary import RunSummary
@@ -75,7 +75,7 @@ class ClientHooks(JournalHooks):
             return None
         return ResumableCalls(self._job, self._session, func, function, kwargs, is_pure)
 
-    def plan_graph(self, graph: TaskGraph, target: Target) -> None:
+    def plan_graph(self, graph: TaskGraph, target: TargetCluster) -> None:
         from starling._resume.planning import ResumePlan
 
         refuse_changed_libraries()

@@ -20,7 +20,7 @@ from starling._resume.effects import recovery
 from starling._resume.effects.copies import Copies
 from starling._resume.effects.job_effects import JobEffects
 from starling._resume.effects.policy import EffectPolicy
-from starling._resume.fingerprints.hashing import Facts, Hasher
+from starling._resume.fingerprints.hashing import HashedFacts, Hasher
 from starling._resume.fingerprints.lineage import Lineages
 from starling._resume.hits import Hits
 from starling._resume.journal import contents, records
@@ -326,7 +326,7 @@ class JournalRun:
 
     def note_setup(self, name: str, value: Any) -> None:
         """Records a plugin, an upload or the environment of the workers. Raises `ResumeError` if it has changed."""
-        encoded = Hasher(self).encode([value], Facts())
+        encoded = Hasher(self).encode([value], HashedFacts())
         self.hits.forget_variables()
         with self.lock:
             # Without the launcher, workers observe nothing before their first save request.

@@ -17,11 +17,11 @@ from starling._dask_compat.exchange import bundle_of, writes_of
 from starling._dask_compat.graphs import Task
 from starling._graph.graph import Key, OutputSaver, TaskGraph, layer_of
 from starling._graph.lookup import look_up_futures
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 from starling._resume.dask_io.outputs import NO_RECORD
 from starling._resume.fingerprints import identity, rules
 from starling._resume.fingerprints.describing import NOT_A_TASK, Describer, Description
-from starling._resume.fingerprints.hashing import Facts
+from starling._resume.fingerprints.hashing import HashedFacts
 from starling._resume.fingerprints.identity import NO_TRAITS, JournalEntry, Traits
 from starling._resume.hit_search import HitSearch
 from starling._resume.journal import records
@@ -45,7 +45,7 @@ class ResumePlan(OutputSaver):
 
     observes_tasks = True
 
-    def __init__(self, job: JournalRun, graph: TaskGraph, target: Target) -> None:
+    def __init__(self, job: JournalRun, graph: TaskGraph, target: TargetCluster) -> None:
         self._job = job
         self._graph = graph
         self._session = target.session
@@ -510,7 +510,7 @@ class ResumePlan(OutputSaver):
             elif bundle_of(node) or getattr(node.func, "__name__", "") in _SHUFFLE_READERS:
                 self._priorities[key] = Priority.NEVER
 
-    def mark_checkpoints(self, graph: TaskGraph, target: Target) -> None:
+    def mark_checkpoints(self, graph: TaskGraph, target: TargetCluster) -> None:
         """Marks the results that must be saved, and the last ones that can be saved before a write or a shuffle.
 
         The latter are likely to be worth a task of their own only if the graph has functions of the user.
@@ -549,7 +549,7 @@ class ResumePlan(OutputSaver):
 
     def _collect_files(self, steps: Iterable[Key]) -> KnownFiles:
         """Merges the paths and the known outputs of a fused task's steps."""
-        merged = Facts()
+        merged = HashedFacts()
         outputs = {}
         for step in steps:
             if (traits := self._file_traits.get(step)) is None:
@@ -602,7 +602,7 @@ class ResumePlan(OutputSaver):
                 self._job.lineages.add_future(fingerprint, self._lineages.get(key, fingerprint))
             elif key in self._obstacles:
                 lineage = self._lineages.get(key, b"")
-                task.fingerprint = (lineage, Facts(obstacle=self._obstacles[key]))
+                task.fingerprint = (lineage, HashedFacts(obstacle=self._obstacles[key]))
 
 
 def _describe_graph(describer: Describer, graph: TaskGraph) -> dict[Key, Description]:

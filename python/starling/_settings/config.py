@@ -21,7 +21,7 @@ from typing import Any, Final
 from starling._core import addresses
 from starling._dask_compat import import_hooks
 from starling._dask_compat.private_members import INHERITED_CONFIG_VARIABLE
-from starling._settings.support import Status, Support
+from starling._settings.support import Support, SupportStatus
 from starling._settings.table import FURTHER_SETTINGS, RENAMED, SETTINGS
 
 _SUPPORT: Final = {key: setting.support for key, setting in SETTINGS.items()} | FURTHER_SETTINGS
@@ -147,7 +147,7 @@ def _canonical(name: object) -> str:
 def warn_of_unsupported(settings: Mapping[str, Any]) -> None:
     """Warns of each setting that has no effect and might matter, once in a process."""
     for key, value in settings.items():
-        if key not in _warned and _SUPPORT[key].status is Status.WARNS and not _is_satisfied(key, value):
+        if key not in _warned and _SUPPORT[key].status is SupportStatus.WARNS and not _is_satisfied(key, value):
             _warned.add(key)
             # A mapping and its entry are one setting.
             if key.rpartition(".")[0] not in settings:

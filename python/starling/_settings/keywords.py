@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from starling._settings import config, options, table
 from starling._settings.security import has_certificates
-from starling._settings.support import Status, Support, no_effect, warns, works
+from starling._settings.support import Support, SupportStatus, no_effect, warns, works
 
 _WORKER_KEYS: Final = {
     "lifetime": "distributed.worker.lifetime.duration",
@@ -101,7 +101,7 @@ def is_plain_worker_class(worker_class: object) -> bool:
 
 def _settings_of(arguments: Mapping[str, Any], known: Mapping[str, Support], keys: Mapping[str, str]) -> dict[str, Any]:
     for name, value in arguments.items():
-        if name in known and known[name].status is Status.WARNS and value and not _is_harmless(name, value):
+        if name in known and known[name].status is SupportStatus.WARNS and value and not _is_harmless(name, value):
             config.warn(f"The argument {name}", known[name])
     return {key: arguments[name] for name, key in keys.items() if arguments.get(name) is not None}
 

@@ -19,7 +19,7 @@ class Mode(enum.Enum):
     COMPARE = "compare"
 
 
-class Settings(NamedTuple):
+class NativeSettings(NamedTuple):
     mode: Mode
     nbytes_min: int
 
@@ -28,7 +28,7 @@ _parse_text: Final = functools.lru_cache(8)(parse_bytes)
 """Each computation reads the setting several times."""
 
 
-def read_settings() -> Settings:
+def read_settings() -> NativeSettings:
     """Raises `ValueError` for an invalid value."""
     setting = dask.config.get("starling.native", None)
     setting = True if setting is None else setting
@@ -39,6 +39,6 @@ def read_settings() -> Settings:
         raise ValueError(f"the setting starling.native is {setting!r}: use off, on, require or compare") from None
     size = dask.config.get("starling.native-min-size", _SIZE_MIN_DEFAULT if mode is Mode.ON else 0)
     try:
-        return Settings(mode, _parse_text(size) if isinstance(size, str) else parse_bytes(size))
+        return NativeSettings(mode, _parse_text(size) if isinstance(size, str) else parse_bytes(size))
     except (ValueError, AttributeError, UnboundLocalError):
         raise ValueError(f"the setting starling.native-min-size is {size!r}: use a size such as '8 MiB'") from None

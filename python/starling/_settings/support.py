@@ -6,7 +6,7 @@ import enum
 from typing import NamedTuple
 
 
-class Status(enum.Enum):
+class SupportStatus(enum.Enum):
     """The three classes of support."""
 
     WORKS = "works"
@@ -17,17 +17,17 @@ class Status(enum.Enum):
 class Support(NamedTuple):
     """A class of support, with full sentences for the manual: how it works, why it cannot matter, or what to do."""
 
-    status: Status
+    status: SupportStatus
     text: str
 
 
 def works(how: str) -> Support:
-    return Support(Status.WORKS, how)
+    return Support(SupportStatus.WORKS, how)
 
 
 def no_effect(reason: str) -> Support:
-    return Support(Status.NO_EFFECT, reason)
+    return Support(SupportStatus.NO_EFFECT, reason)
 
 
 def warns(advice: str) -> Support:
-    return Support(Status.WARNS, advice)
+    return Support(SupportStatus.WARNS, advice)

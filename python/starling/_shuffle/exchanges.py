@@ -9,10 +9,10 @@ from starling._dask_compat.exchange import bundle_of, writes_of
 from starling._dask_compat.graphs import Alias
 from starling._graph.graph import Exchange, Item, Key, TaskGraph
 from starling._graph.splitting import is_splittable
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 
 
-def find_exchanges(graph: TaskGraph, target: Target) -> None:
+def find_exchanges(graph: TaskGraph, target: TargetCluster) -> None:
     """Sets `graph.exchanges`, and adds their writes to `graph.splits`.
 
     If the whole output of a write is needed too, its exchange is left out, and runs as ordinary tasks.

@@ -19,7 +19,7 @@ from starling._declines import OBSERVED_BY_JOURNAL, note_decline
 from starling._graph.fusion import fusible_keys
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.step_facts import StepFacts
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 
 _HALOS_MIN: Final = 3
 """The fewest halos of a block that are joined. Joining two would save only one task."""
@@ -27,7 +27,7 @@ _DEPTH_MAX: Final = 32
 """The most items that a halo may be deep. Joined halos are freed only together, so they must be thin."""
 
 
-def join_halos(graph: TaskGraph, target: Target) -> None:
+def join_halos(graph: TaskGraph, target: TargetCluster) -> None:
     """Replaces `graph.nodes` with nodes in which one task cuts all halos of a block."""
     if not target.is_local:
         note_decline("the cluster is not a local one")

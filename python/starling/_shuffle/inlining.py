@@ -20,7 +20,7 @@ from starling._graph.fusion import fusible_keys
 from starling._graph.graph import Item, Key, TaskGraph
 from starling._graph.splitting import selection_of
 from starling._graph.step_facts import StepFacts
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 
 _PartIds: TypeAlias = dict[Key, Hashable]
 """An id for each key that stands for a part of other outputs. One task can take only parts with equal ids."""
@@ -29,7 +29,7 @@ _INPUTS_MAX: Final = 8
 """A task with more inputs collects many blocks. A read should not have to wait for them all."""
 
 
-def inline_reads(graph: TaskGraph, target: Target) -> None:
+def inline_reads(graph: TaskGraph, target: TargetCluster) -> None:
     """Replaces a consumer and the reads that only it needs with one task, if they all take the same part."""
     nodes = graph.nodes
     part_ids = _identify_bundles(graph)

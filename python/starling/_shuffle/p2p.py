@@ -18,7 +18,7 @@ from starling._dask_compat import patching
 
 if TYPE_CHECKING:
     from starling._graph.graph import TaskGraph
-    from starling._graph.target import Target
+    from starling._graph.target import TargetCluster
 
 SHUFFLE_METHOD: Final = "dataframe.shuffle.method"
 RECHUNK_METHOD: Final = "array.rechunk.method"
@@ -42,7 +42,7 @@ _DISK_SHUFFLES: Final = {
 """By the key prefix of the task that creates the shuffle's `partd` store. Its key is a tuple of one string."""
 
 
-def check_disk_shuffles(graph: TaskGraph, target: Target) -> None:
+def check_disk_shuffles(graph: TaskGraph, target: TargetCluster) -> None:
     """Reports each `disk` shuffle in the graph, since it is unsafe if workers have different disks.
 
     Raises an error if the patch that replaces the shuffle cannot be applied. Otherwise the graph was built before any

@@ -27,7 +27,7 @@ from starling._graph.graph import Key, TaskGraph
 from starling._graph.lookup import look_up_futures
 from starling._graph.splitting import selection_of, split_outputs
 from starling._graph.submitting import register_keys
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 from starling._graph.writes import writing_keys
 from starling._shuffle.exchanges import find_exchanges
 from starling.future import Future, wait_for
@@ -50,7 +50,7 @@ class Staging(enum.Enum):
 
 
 def submit_in_stages(
-    graph: TaskGraph, target: Target, submit: SubmitGraph, expression: Any, staging: Staging
+    graph: TaskGraph, target: TargetCluster, submit: SubmitGraph, expression: Any, staging: Staging
 ) -> dict[Key, Future]:
     """Like `submit(graph)`, but adapts the graph's shuffles to their data.
 
@@ -92,7 +92,7 @@ def _drop_tasks(graph: TaskGraph) -> None:
     graph.scattered.clear()
 
 
-def _find_capacity(target: Target) -> Capacity:
+def _find_capacity(target: TargetCluster) -> Capacity:
     """Asks the scheduler for the threads and the memory of the current workers."""
     from starling._shuffle.frames.planning import Capacity
 
@@ -112,7 +112,7 @@ class StagedGraph:
     It updates the `TaskGraph` in place. The tasks that have been submitted and are still needed are in `graph.earlier`.
     """
 
-    def __init__(self, graph: TaskGraph, target: Target, submit: SubmitGraph, can_wait: bool) -> None:
+    def __init__(self, graph: TaskGraph, target: TargetCluster, submit: SubmitGraph, can_wait: bool) -> None:
         self._graph = graph
         self._target = target
         self._submit = submit

@@ -22,7 +22,7 @@ from starling import actor, errors
 from starling._code import importer
 from starling._core import event_loop, task_context, thread_context
 from starling._protocol import bundle_format, serialization, wire
-from starling._protocol.wire import Buffer, Connection, Frame, Value
+from starling._protocol.wire import Buffer, Connection, ReceivedFrame, Value
 from starling._worker import events
 from starling._worker.failures import raised_frame
 
@@ -71,7 +71,7 @@ class ActorHost:
         for release in list(self._releases.values()):
             release()
 
-    def take(self, frame: Frame) -> None:
+    def take(self, frame: ReceivedFrame) -> None:
         """Dispatches an INVOKE frame, on the reader thread. It holds a name, and for a method call the arguments."""
         with self._reporting_errors(frame.number):
             head, *arguments = Value(frame.body, frame.descriptor).pieces()

@@ -24,7 +24,7 @@ from starling._code import uv
 from starling._core import kernel_library
 from starling._protocol import pinned_results, wire
 from starling._protocol.bundle_format import Bundle, Environment
-from starling._protocol.wire import Connection, Frame, Received
+from starling._protocol.wire import Connection, Received, ReceivedFrame
 from starling._worker import events
 from starling.plugins import _host as plugin_host
 
@@ -40,7 +40,9 @@ _EXIT_SECONDS: Final = 4
 class EnvironmentProcesses:
     """The children of one slot. `relay` passes a child's frame to the node."""
 
-    def __init__(self, hello: dict[str, Any], variables: dict[str, str], relay: Callable[[Frame], None]) -> None:
+    def __init__(
+        self, hello: dict[str, Any], variables: dict[str, str], relay: Callable[[ReceivedFrame], None]
+    ) -> None:
         self._hello, self._variables, self._relay = hello, variables, relay
         self._children: dict[Environment, _Child] = {}
         self._started = 0
@@ -63,7 +65,7 @@ class EnvironmentProcesses:
         child.has_state |= pinned_results.is_reference(frame.body)
         return wire.encode_frame(frame), frame.descriptor
 
-    def _reserve(self, bundle: Bundle, number: int) -> tuple[_Child, queue.SimpleQueue[Frame]]:
+    def _reserve(self, bundle: Bundle, number: int) -> tuple[_Child, queue.SimpleQueue[ReceivedFrame]]:
         assert bundle.environment is not None
         with self._lock:
             child = self._children.pop(bundle.environment, None) or self._start(bundle.environment, bundle.sender)
@@ -90,7 +92,7 @@ class EnvironmentProcesses:
             message = f"the worker {self._hello.get('name')} cannot build this client's environment: {error}"
             raise errors.StarlingError(message) from None
 
-    def take(self, frame: Frame) -> bool:
+    def take(self, frame: ReceivedFrame) -> bool:
         """Passes a frame for the slot on to the children that it concerns. True if it concerns only them."""
         children = list(self._children.values())
         if frame.kind == wire.UNPIN:
@@ -103,7 +105,7 @@ class EnvironmentProcesses:
             return True
         return False
 
-    def pass_replies(self, frames: Iterable[Frame]) -> None:
+    def pass_replies(self, frames: Iterable[ReceivedFrame]) -> None:
         """Copies frames for the slot's client to the clients of the children. Each ignores the numbers of others."""
         clients = [child for child in list(self._children.values()) if child.is_client]
         for frame in frames:
@@ -115,7 +117,7 @@ class EnvironmentProcesses:
             child.close()
 
 
-def _send_to(children: list[_Child], frame: Frame) -> bool:
+def _send_to(children: list[_Child], frame: ReceivedFrame) -> bool:
     for child in children:
         child.connection.send(wire.encode_frame(frame), -1 if frame.descriptor < 0 else os.dup(frame.descriptor))
     return bool(children)
@@ -126,13 +128,13 @@ class _Child:
 
     def __init__(
         self,
-        installation: uv.Installation,
+        installation: uv.UvInstallation,
         hello: dict[str, Any],
         variables: dict[str, str],
-        relay: Callable[[Frame], None],
+        relay: Callable[[ReceivedFrame], None],
     ) -> None:
         self.installation, self._relay = installation, relay
-        self.completions: dict[int, queue.SimpleQueue[Frame]] = {}
+        self.completions: dict[int, queue.SimpleQueue[ReceivedFrame]] = {}
         """A queue for each running task, by its number."""
         self.is_client = False
         self.has_state = False
@@ -172,7 +174,7 @@ class _Child:
         if not self._is_closing:
             _exit_as(self._process.wait())
 
-    def _handle(self, frames: list[Frame]) -> None:
+    def _handle(self, frames: list[ReceivedFrame]) -> None:
         for frame in frames:
             if frame.kind in (wire.RETURN, wire.RAISED) and (completions := self.completions.get(frame.number)):
                 completions.put(frame)
@@ -192,7 +194,7 @@ class _Child:
 
 
 def _spawn(
-    installation: uv.Installation, child_socket: socket.socket, variables: dict[str, str]
+    installation: uv.UvInstallation, child_socket: socket.socket, variables: dict[str, str]
 ) -> subprocess.Popen[bytes]:
     scripts = installation.folder / "bin"
     inherited = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "PYTHONHOME")}

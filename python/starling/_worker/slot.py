@@ -41,7 +41,7 @@ from starling._protocol import (
     wire,
 )
 from starling._protocol.read_only import ReadOnly
-from starling._protocol.wire import Connection, Frame, Received, Value
+from starling._protocol.wire import Connection, Received, ReceivedFrame, Value
 from starling._worker import (
     events,
     heap,
@@ -110,7 +110,7 @@ class Slot:
         self.worker = Worker({})
         self.turns: Turns | None = None
         """Set once a task has used an object store."""
-        self.invoke: Callable[[Frame], None] | None = None
+        self.invoke: Callable[[ReceivedFrame], None] | None = None
         """In an actor's process: handles its calls."""
 
     def serve(self) -> None:
@@ -148,7 +148,7 @@ class Slot:
         # The connection was registered last, so if it is ready, it comes last in the list.
         return ready[-1][0] == prefetch.spans.fileno()
 
-    def _handle_frames(self, frames: list[Frame]) -> None:
+    def _handle_frames(self, frames: list[ReceivedFrame]) -> None:
         """Handles frames from the socket, and runs the tasks among them."""
         for frame in frames:
             if call := self._handle_frame(frame):
@@ -165,7 +165,7 @@ class Slot:
             if self.turns is not None:
                 self.turns.end()
 
-    def _handle_frame(self, frame: Frame) -> ReceivedCall | None:
+    def _handle_frame(self, frame: ReceivedFrame) -> ReceivedCall | None:
         """Handles a frame from the node. Returns a call once it has arrived with all its inputs."""
         if self._environments is not None and self._environments.take(frame):
             return None
@@ -364,7 +364,9 @@ class Slot:
             number = self._running[thread := main_thread.task_thread()]
             last_number, last_step = self._steps.get(thread, (None, 0))
             _, step = self._steps[thread] = number, last_step + 1 if last_number == number else 0
-            self._connection.write(wire.encode_frame(Frame(wire.STEP, 0, number, step.to_bytes(4, "little"), -1)), -1)
+            self._connection.write(
+                wire.encode_frame(ReceivedFrame(wire.STEP, 0, number, step.to_bytes(4, "little"), -1)), -1
+            )
 
     def report_native_calls(self, calls: Sequence[object]) -> None:
         """See `_blocks/counts.py`. A node before protocol 13 gives its processes no number, and takes no reports."""
@@ -390,7 +392,7 @@ class Slot:
                 self._environments = EnvironmentProcesses(self._hello, self._preload_variables, self._relay)
             return self._environments
 
-    def _relay(self, frame: Frame) -> None:
+    def _relay(self, frame: ReceivedFrame) -> None:
         """Passes on a frame of a child process that is a client, for which this process must be one too."""
         if frame.kind == wire.STEP:
             return self._connection.write(wire.encode_frame(frame), -1)

@@ -24,7 +24,7 @@ from starling._core import kernel_library, open_clients, task_context, task_opti
 from starling._core.task_context import functions_by_thread
 from starling._core.thread_frames import current_frames
 from starling._protocol import pinned_results, wire
-from starling._protocol.wire import Connection, Frame, Received
+from starling._protocol.wire import Connection, Received, ReceivedFrame
 from starling._worker import events, input_cache, profiler, slot, task_threads
 from starling._worker.prefetch import ReceivedCall
 from starling._worker.worker_info import Worker
@@ -83,7 +83,7 @@ class ThreadHost:
                 for frame in frames:
                     self._handle_frame(frame)
 
-    def _handle_frame(self, frame: Frame) -> None:
+    def _handle_frame(self, frame: ReceivedFrame) -> None:
         if frame.kind == wire.HELLO:
             node_socket = socket.socket(fileno=frame.descriptor)
             # The program may have set a default timeout for sockets.
@@ -261,7 +261,7 @@ class ThreadSlot(slot.Slot):
                 # They may hold large values.
                 del frames
 
-    def _handle_frame(self, frame: Frame) -> ReceivedCall | None:
+    def _handle_frame(self, frame: ReceivedFrame) -> ReceivedCall | None:
         if frame.kind == wire.HELLO:
             hello = json.loads(frame.body)
             self._process_number = hello.get("process_number")

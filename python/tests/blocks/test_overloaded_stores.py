@@ -448,7 +448,7 @@ def test_a_conditional_write_gets_no_surplus_and_no_repeat(store):
 
 def test_an_upload_of_a_file_does_not_block_the_journal_of_another_task(client, store):
     def look_into_journal():
-        with waiting.requesting(gates.Group(allows_repeats=False)):
+        with waiting.requesting(gates.GateGroup(allows_repeats=False)):
             return StoreFolder("s3://data").has("x/zarr.json")
 
     def wait_for_other_task(_):

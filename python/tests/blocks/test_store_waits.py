@@ -71,7 +71,7 @@ def store(client, tmp_path):
         gates.begin_computation()
         # The copy of a request that a test holds would pass for an overlap.
         hedging._may_copy = lambda source: False
-        hosts._web_host = lambda url: hosts.Host("web server", is_cloud=True)
+        hosts._web_host = lambda url: hosts.StoreHost("web server", is_cloud=True)
 
     zarr.create_array(tmp_path / "data/x", data=VALUES, chunks=(1, 400))
     with SlowStore(tmp_path, 0.03).serving() as store:

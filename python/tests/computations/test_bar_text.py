@@ -9,7 +9,7 @@ import pytest
 from starling._computations.counts import Counts
 from starling._computations.repeated_reads import ParsedFiles, RepeatedReads, noticeable_read_seconds
 from starling._computations.screens.formats import html_lines
-from starling._computations.text import Summary, format_seconds
+from starling._computations.text import ComputationSummary, format_seconds
 
 
 def counts_of(*rows: tuple[str, int, int, float], span_seconds: float = 1, has_gap: bool = False) -> Counts:
@@ -73,20 +73,22 @@ def test_chores_are_not_counted() -> None:
 def test_the_line_has_the_three_costliest_functions() -> None:
     counts = counts_of(("a", 1, 1, 0.02), ("b", 1000, 1000, 75), ("c", 1, 1, 3), ("d", 1, 1, 0.001))
     assert (
-        Summary(1, "finished", 40.04, counts).describe()
+        ComputationSummary(1, "finished", 40.04, counts).describe()
         == "Done in 40.0 s | 1,003 tasks | b 1 min 15 s, c 3.0 s, a 20 ms"
     )
 
 
 def test_the_line_says_when_counts_are_missing() -> None:
     counts = counts_of(("load", 9, 4, 2), has_gap=True)
-    assert Summary(1, "finished", 3, counts).describe() == "Done in 3.0 s | 9 tasks | at least load 2.0 s"
-    assert Summary(1, "failed", 3, counts).describe().startswith("Failed after 3.0 s | at least 4 of 9 tasks")
+    assert ComputationSummary(1, "finished", 3, counts).describe() == "Done in 3.0 s | 9 tasks | at least load 2.0 s"
+    assert (
+        ComputationSummary(1, "failed", 3, counts).describe().startswith("Failed after 3.0 s | at least 4 of 9 tasks")
+    )
 
 
 def test_a_name_stays_text_in_a_short_line() -> None:
     counts = counts_of(*[(f"<b>\x1b{letter}" + "&" * 200, 1, 1, 1) for letter in "abc"])
-    summary = Summary(1, "finished", 3, counts)
+    summary = ComputationSummary(1, "finished", 3, counts)
     markup = html_lines(summary, None)
     line = ElementTree.fromstring(markup)
     assert (len(line), line.text) == (0, summary.describe())

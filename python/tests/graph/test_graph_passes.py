@@ -32,7 +32,7 @@ from starling._graph.speculation import find_speculative
 from starling._graph.splitting import split_outputs
 from starling._graph.steps import Output, ReturnResults, ScatterData, StartActor, Step, SubmitCall
 from starling._graph.submitting import submit_steps
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 from starling._passes import GRAPH_PASSES, read_settings
 from starling._protocol.wire import Connection
 from starling.dask import _RUNNERS
@@ -42,7 +42,7 @@ TOKEN = "0123456789abcdef"
 BLOCKS = [(name, 0) for name in "abc"]
 
 
-class OfflineTarget(Target):
+class OfflineTarget(TargetCluster):
     """Stubs the RPCs that need a cluster."""
 
     def __init__(self, session: Session) -> None:
@@ -92,19 +92,19 @@ def chain_of_blocks(function: Any = operator.neg, **fields: Any) -> TaskGraph:
     return graph_of(*nodes, wanted=[c], **{"order": BLOCKS, "outputs": {c}, **fields})
 
 
-def register_task(target: Target, key: Any) -> Any:
+def register_task(target: TargetCluster, key: Any) -> Any:
     """A pending task that later graphs can find."""
     pending = target.session.new_task(key)
     target.session.name(key, pending)
     return pending
 
 
-def steps_of(graph: TaskGraph, target: Target) -> list[Any]:
+def steps_of(graph: TaskGraph, target: TargetCluster) -> list[Any]:
     run_passes(graph, target, GRAPH_PASSES, read_settings())
     return list(pickle_tasks(graph, _RUNNERS))
 
 
-def test_lookup_reuses_a_task_whose_key_has_a_token(target: Target) -> None:
+def test_lookup_reuses_a_task_whose_key_has_a_token(target: TargetCluster) -> None:
     key = f"load-{TOKEN}"
     pending, graph = register_task(target, key), graph_of(task(key), wanted=[key])
     look_up_futures(graph, target)
@@ -114,7 +114,7 @@ def test_lookup_reuses_a_task_whose_key_has_a_token(target: Target) -> None:
     assert graph.existing == {}
 
 
-def test_lookup_reuses_nothing_that_depends_on_a_key_without_a_token(target: Target) -> None:
+def test_lookup_reuses_nothing_that_depends_on_a_key_without_a_token(target: TargetCluster) -> None:
     derived, other = f"derived-{TOKEN}", f"other-{TOKEN}"
     pending = {key: register_task(target, key) for key in ("x", derived, other)}
     graph = graph_of(task("x"), task(derived, "x"), task(other), wanted=[derived, other])
@@ -125,7 +125,7 @@ def test_lookup_reuses_nothing_that_depends_on_a_key_without_a_token(target: Tar
     assert graph.existing == {}
 
 
-def test_an_undefined_key_is_bound_to_its_future_or_refused(target: Target) -> None:
+def test_an_undefined_key_is_bound_to_its_future_or_refused(target: TargetCluster) -> None:
     graph = graph_of(task("y", "x"), wanted=["y"], order=["x", "y"])
     with pytest.raises(KeyError, match="the graph has no task 'x'"):
         bind_inputs(graph, target)
@@ -134,7 +134,7 @@ def test_an_undefined_key_is_bound_to_its_future_or_refused(target: Target) -> N
     assert graph.existing == {"x": pending}
 
 
-def test_culling_drops_unneeded_and_existing_tasks_and_leaves_the_given_mapping(target: Target) -> None:
+def test_culling_drops_unneeded_and_existing_tasks_and_leaves_the_given_mapping(target: TargetCluster) -> None:
     nodes = task("a"), task("b", "a"), task("c", "b"), Alias("result", "c"), task("unneeded")
     graph = graph_of(*nodes, wanted=["result"], existing={"b": register_task(target, "b")})
     original_nodes = graph.nodes
@@ -143,13 +143,13 @@ def test_culling_drops_unneeded_and_existing_tasks_and_leaves_the_given_mapping(
 
 
 @pytest.mark.parametrize(("actors", "expected"), [(None, set()), (False, set()), (True, {"b"}), (["name"], {"a"})])
-def test_culling_finds_the_actors(target: Target, actors: Any, expected: set[str]) -> None:
+def test_culling_finds_the_actors(target: TargetCluster, actors: Any, expected: set[str]) -> None:
     graph = graph_of(task("a"), Alias("name", "a"), task("b", "a"), wanted=["b"], options={"actors": actors})
     cull_tasks(graph, target)
     assert graph.actors == expected
 
 
-def test_an_unknown_actor_is_refused(target: Target) -> None:
+def test_an_unknown_actor_is_refused(target: TargetCluster) -> None:
     with pytest.raises(KeyError, match="no task 'b' for an actor"):
         cull_tasks(graph_of(task("a"), wanted=["a"], options={"actors": "b"}), target)
 
@@ -166,7 +166,7 @@ def test_an_unknown_actor_is_refused(target: Target) -> None:
     ],
 )
 def test_an_output_is_split_only_if_all_dependents_select_items(
-    target: Target, others: list[Any], outputs: set[str], expected: dict[str, Any]
+    target: TargetCluster, others: list[Any], outputs: set[str], expected: dict[str, Any]
 ) -> None:
     nodes = task("source"), Alias("name", "source"), select("a", "source", 7), *others
     graph = graph_of(*nodes, wanted=[], outputs=outputs)
@@ -188,7 +188,7 @@ def test_a_larger_graph_takes_the_order_of_the_cluster(target: OfflineTarget) ->
     assert (graph.order, target.requests) == (list("ahgfedcb"), [(list(range(8)), [0] * 7)])
 
 
-def test_a_cycle_is_refused(target: Target) -> None:
+def test_a_cycle_is_refused(target: TargetCluster) -> None:
     with pytest.raises(RuntimeError, match="the graph has a cycle"):
         order_tasks(graph_of(task("a", "b"), task("b", "a"), wanted=["a"]), target)
 
@@ -207,13 +207,13 @@ def test_a_cycle_is_refused(target: Target) -> None:
         ({"splits": {BLOCKS[0]: {0: 0, 1: 1}}}, []),
     ],
 )
-def test_fusion_keeps_apart_what_needs_its_own_task(target: Target, fields: Any, expected: list[Any]) -> None:
+def test_fusion_keeps_apart_what_needs_its_own_task(target: TargetCluster, fields: Any, expected: list[Any]) -> None:
     graph = chain_of_blocks(**fields)
     fuse_tasks(graph, target)
     assert graph.groups == {steps[-1]: steps for steps in expected}
 
 
-def test_fusion_follows_the_setting_of_dask(target: Target) -> None:
+def test_fusion_follows_the_setting_of_dask(target: TargetCluster) -> None:
     graph = chain_of_blocks()
     with dask.config.set({"optimization.fuse.active": False}):
         fuse_tasks(graph, target)
@@ -227,19 +227,19 @@ def test_a_group_is_pickled_as_one_call() -> None:
     assert results == ReturnResults({BLOCKS[-1]: call.output})
 
 
-def test_only_a_large_value_is_scattered_and_an_alias_is_no_task(target: Target) -> None:
+def test_only_a_large_value_is_scattered_and_an_alias_is_no_task(target: TargetCluster) -> None:
     nodes = DataNode("small", 1), DataNode("large", bytes(20_000)), Alias("name", "large"), task("y", "small", "name")
     scatter, call, _ = steps_of(graph_of(*nodes, wanted=["y"]), target)
     assert (type(scatter), call.key, call.inputs) == (ScatterData, "y", [scatter.output])
 
 
-def test_annotations_override_the_options_of_the_call(target: Target) -> None:
+def test_annotations_override_the_options_of_the_call(target: TargetCluster) -> None:
     fields = {"options": {"priority": 1}, "annotations": {"priority": {"b": 5}}}
     *calls, _ = steps_of(graph_of(task("a"), task("b", "a"), wanted=["b"], **fields), target)
     assert [(json.loads(call.options)["priority"], call.is_silent) for call in calls] == [(1, True), (5, False)]
 
 
-def test_a_task_reads_one_part_directly_and_different_parts_through_other_tasks(target: Target) -> None:
+def test_a_task_reads_one_part_directly_and_different_parts_through_other_tasks(target: TargetCluster) -> None:
     nodes = task("source"), select("a", "source", 0), select("b", "source", 1), task("one", "b"), task("both", "a", "b")
     *steps, _ = steps_of(graph_of(*nodes, wanted=["one", "both"]), target)
     calls = {call.key: call for call in steps}
@@ -249,7 +249,7 @@ def test_a_task_reads_one_part_directly_and_different_parts_through_other_tasks(
     assert set(calls["both"].inputs) == {calls["a"].output, calls["b"].output}
 
 
-def test_an_actor_gets_a_part_through_another_task(target: Target) -> None:
+def test_an_actor_gets_a_part_through_another_task(target: TargetCluster) -> None:
     nodes = task("source"), select("a", "source", 0), select("b", "source", 1), task("actor", "a"), task("other", "b")
     _, part, actor, *_ = steps_of(graph_of(*nodes, wanted=["actor", "other"], options={"actors": "actor"}), target)
     assert (part.key, type(actor), actor.arguments["a"]._task) == ("a", StartActor, part.output)
@@ -268,7 +268,7 @@ def one_call(key: str) -> list[Step]:
     return [SubmitCall(output, key, [b"call"], [], b"", False), ReturnResults({key: output})]
 
 
-def test_submitting_lists_only_kept_futures_and_renames_a_key_that_is_taken(target: Target) -> None:
+def test_submitting_lists_only_kept_futures_and_renames_a_key_that_is_taken(target: TargetCluster) -> None:
     (unlisted,) = submit_steps(graph_of(wanted=["x"]), target, one_call("x")).values()
     assert (unlisted.key, target.session.find("x")) == ("x", None)
     graph = graph_of(wanted=["x"], keeps_futures=True, ambiguous={"x"})
@@ -289,7 +289,7 @@ def live_keys(session: Session) -> set[Any]:
 
 
 @pytest.mark.usefixtures("without_gc")
-def test_only_the_futures_hold_tasks(target: Target) -> None:
+def test_only_the_futures_hold_tasks(target: TargetCluster) -> None:
     nodes = DataNode("large", bytes(20_000)), task("a", "future", "large"), task("b", "a")
     pending = register_task(target, "future")
     futures = submit_graph(graph_of(*nodes, wanted=["b"]), target, _RUNNERS, GRAPH_PASSES, read_settings())
@@ -300,7 +300,7 @@ def test_only_the_futures_hold_tasks(target: Target) -> None:
 
 
 @pytest.mark.usefixtures("without_gc")
-def test_an_error_releases_the_tasks_that_were_submitted(target: Target) -> None:
+def test_an_error_releases_the_tasks_that_were_submitted(target: TargetCluster) -> None:
     unpicklable = DaskTask("b", max, TaskRef("a"), (item for item in ()))
     with pytest.raises(TypeError) as raised, Scope(target.session):
         submit_graph(graph_of(task("a"), unpicklable, wanted=["b"]), target, _RUNNERS, GRAPH_PASSES, read_settings())
@@ -322,7 +322,9 @@ def test_the_runners_are_pickled_by_their_released_names() -> None:
         ({"options": {"resources": {"db": 1}, "speculative": True}}, BLOCKS),
     ],
 )
-def test_a_read_with_resources_gets_a_copy_only_on_request(target: Target, fields: Any, expected: list[Any]) -> None:
+def test_a_read_with_resources_gets_a_copy_only_on_request(
+    target: TargetCluster, fields: Any, expected: list[Any]
+) -> None:
     read = pytest.importorskip("dask.bytes.core").read_block_from_file
     file = pytest.importorskip("fsspec").open(__file__)
     nodes = {key: DaskTask(key, function, file) for key, function in zip(BLOCKS, (read, read, print), strict=True)}

@@ -16,7 +16,7 @@ from starling._protocol import memfd, serialization, wire
 from starling._protocol.wire import Connection, Value
 
 
-def received(*frames: tuple[int, int, bytes, int]) -> list[wire.Frame]:
+def received(*frames: tuple[int, int, bytes, int]) -> list[wire.ReceivedFrame]:
     one, other = socket.socketpair()
     sender, receiver = Connection(one), Connection(other)
     for frame in frames:

@@ -31,7 +31,7 @@ import starling
 from starling import Client, LocalCluster, ResumeError
 from starling._resume import lease
 from starling._resume.description import describe
-from starling._resume.fingerprints.hashing import Facts, Hasher
+from starling._resume.fingerprints.hashing import HashedFacts, Hasher
 from starling._resume.journal import records
 from starling._resume.journal.folder import LocalFolder
 
@@ -351,7 +351,7 @@ def test_similar_values_have_different_hashes(run: Runs) -> None:
     values += [functools.partial(dict, a=1, b=2), functools.partial(dict, b=2, a=1), "a".upper, "b".upper]
     values += map(define, sources)
     with run.start() as client:
-        facts = Facts()
+        facts = HashedFacts()
         hashes = {Hasher(client._job).encode([it], facts) for it in values}  # type: ignore[arg-type]
     assert (len(hashes), facts.obstacle) == (len(values), None)
 

@@ -8,7 +8,7 @@ import pytest
 from starling._blocks.settings import why_not_applied
 from starling._dask_compat.releases import schedules_expressions
 from starling._graph import pipeline
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 from starling._shuffle.arrays import local_rechunk
 
 VALUES = np.arange(4 * 64 * 1024.0).reshape(256, 1024)
@@ -56,14 +56,14 @@ def test_slices_of_the_same_blocks_need_no_tasks(client, graphs):
 
 
 def test_a_rechunk_that_may_spill_stays_an_exchange(client, graphs, monkeypatch):
-    monkeypatch.setattr(Target, "local_worker_memory", lambda _: 4 * VALUES.nbytes)
+    monkeypatch.setattr(TargetCluster, "local_worker_memory", lambda _: 4 * VALUES.nbytes)
     assert rows().rechunk((-1, 256)).sum().compute(scheduler=client) == VALUES.sum()
     assert graphs[-1].exchanges
 
 
 @pytest.mark.skipif(bool(why_not_applied(2**30)), reason="these releases have no fast blocks")
 def test_the_lazy_steps_after_an_exchange_are_native(client, graphs, monkeypatch):
-    monkeypatch.setattr(Target, "local_worker_memory", lambda _: 1)
+    monkeypatch.setattr(TargetCluster, "local_worker_memory", lambda _: 1)
     source = da.ones((1024, 2048), chunks=(16, -1))
     with dask.config.set({"array.rechunk.method": "p2p"}):
         total = (source.rechunk((-1, 64)) * 3 + source[0]).sum(axis=0)
@@ -96,7 +96,7 @@ def test_random_rechunks_keep_their_values(client, graphs, monkeypatch):
 
 
 def test_a_lazy_chain_that_reads_an_exchange_joins_its_consumer(client, graphs, monkeypatch):
-    monkeypatch.setattr(Target, "local_worker_memory", lambda _: 1)
+    monkeypatch.setattr(TargetCluster, "local_worker_memory", lambda _: 1)
     columns = da.ones((1024, 2048), chunks=(16, -1)).rechunk((-1, 64), method="p2p")[1:]
     result = da.concatenate([columns + da.arange(2048, chunks=64), da.zeros((1, 2048), chunks=64)]).max(axis=0)
     np.testing.assert_array_equal(result.compute(scheduler=client), np.arange(1, 2049))

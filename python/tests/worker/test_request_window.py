@@ -80,8 +80,8 @@ def admitted(tickets):
 
 
 def test_a_new_gate_of_a_web_server_admits_one_block_at_a_time():
-    gate = gates.Gate(hosts.Host("web", is_cloud=False))
-    first, second = gates.Group(2), gates.Group(2)
+    gate = gates.Gate(hosts.StoreHost("web", is_cloud=False))
+    first, second = gates.GateGroup(2), gates.GateGroup(2)
     tickets = [enter(gate, group) for group in (first, first, first, second)]
     assert admitted(tickets) == [True, True, False, False]
     gate.leave(tickets[0], None)
@@ -91,8 +91,8 @@ def test_a_new_gate_of_a_web_server_admits_one_block_at_a_time():
 
 
 def test_a_repeated_request_is_in_flight_without_surplus():
-    gate = gates.Gate(hosts.Host("cloud", is_cloud=True))
-    tickets = [enter(gate, gates.Group(1), avoids_surplus) for avoids_surplus in (False, False, True, False, False)]
+    gate = gates.Gate(hosts.StoreHost("cloud", is_cloud=True))
+    tickets = [enter(gate, gates.GateGroup(1), avoids_surplus) for avoids_surplus in (False, False, True, False, False)]
     assert admitted(tickets) == [True, True, False, False, False]
     assert [ticket.has_seen_surplus for ticket in tickets[:2]] == [True, True]
     # The last one is cancelled while it waits.
@@ -106,10 +106,10 @@ def test_a_repeated_request_is_in_flight_without_surplus():
 
 
 def test_a_pause_holds_no_call_beyond_its_deadline_and_the_earliest_call_goes_first():
-    gate = gates.Gate(hosts.Host("cloud", is_cloud=True))
+    gate = gates.Gate(hosts.StoreHost("cloud", is_cloud=True))
     gate.pause(3600, "a test")
-    later = enter(gate, gates.Group(1))
-    overdue = enter(gate, gates.Group(1), deadline=time.monotonic())
+    later = enter(gate, gates.GateGroup(1))
+    overdue = enter(gate, gates.GateGroup(1), deadline=time.monotonic())
     assert admitted([later, overdue]) == [False, True]
     assert gate.is_delayed()
 
@@ -117,10 +117,10 @@ def test_a_pause_holds_no_call_beyond_its_deadline_and_the_earliest_call_goes_fi
 def test_a_part_of_a_call_needs_no_place_and_waits_no_longer_than_that_call(monkeypatch):
     clock = Clock()
     monkeypatch.setattr(gates, "time", clock)
-    gate = gates.Gate(hosts.Host("web", is_cloud=False))
-    calls = [enter(gate, gates.Group(1), deadline=clock.now + 300) for _ in range(2)]
+    gate = gates.Gate(hosts.StoreHost("web", is_cloud=False))
+    calls = [enter(gate, gates.GateGroup(1), deadline=clock.now + 300) for _ in range(2)]
     gate.pause(3600, "a test")
-    part = gates.Ticket(gates.Group(), limits.REQUESTS_MAX, True, math.inf, is_part=True)
+    part = gates.Ticket(gates.GateGroup(), limits.REQUESTS_MAX, True, math.inf, is_part=True)
     gate.enter(part)
     assert not part.admission.done()
     clock.now += 300
@@ -132,9 +132,9 @@ def test_a_pause_holds_the_writes_of_an_unneeded_task_but_not_its_reads(monkeypa
     entry = object()
     monkeypatch.setitem(task_keys.calls_by_thread, 7, entry)
     monkeypatch.setitem(unneeded.tasks, 7, entry)
-    gate = gates.Gate(hosts.Host("cloud", is_cloud=True))
+    gate = gates.Gate(hosts.StoreHost("cloud", is_cloud=True))
     gate.pause(3600, "a test")
-    read = gates.Ticket(gates.Group(), limits.REQUESTS_MAX, True, math.inf, task_thread=7)
+    read = gates.Ticket(gates.GateGroup(), limits.REQUESTS_MAX, True, math.inf, task_thread=7)
     write = dataclasses.replace(read, writes=True)
     assert not gate.is_paused_for(read)
     assert gate.is_paused_for(write)
@@ -156,8 +156,8 @@ class Clock:
 def test_a_gate_tells_when_dask_would_have_finished_its_calls(monkeypatch, width, seconds, dask_seconds):
     clock = Clock()
     monkeypatch.setattr(gates, "time", clock)
-    gate = gates.Gate(hosts.Host("cloud", is_cloud=True))
-    group = gates.Group(width)
+    gate = gates.Gate(hosts.StoreHost("cloud", is_cloud=True))
+    group = gates.GateGroup(width)
     tickets = [enter(gate, group) for _ in seconds]
     for ticket, duration in zip(tickets, seconds, strict=True):
         clock.now = Clock.now + duration

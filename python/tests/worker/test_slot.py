@@ -21,7 +21,7 @@ from waiting import until
 
 from starling import get_client, rejoin, secede
 from starling._protocol import call_format, memfd, serialization, wire
-from starling._protocol.wire import Connection, Frame, Value
+from starling._protocol.wire import Connection, ReceivedFrame, Value
 
 pytestmark = pytest.mark.slow
 
@@ -51,7 +51,7 @@ class Node:
             spans += struct.pack("<II", start, self.used)
         os.write(self.spans, spans)
 
-    def frames(self) -> Iterator[Frame]:
+    def frames(self) -> Iterator[ReceivedFrame]:
         while frames := self.connection.receive():
             yield from frames
 

@@ -25,7 +25,7 @@ from starling._dask_compat.lazy_tasks import BatchTask
 from starling._declines import OLDER_NODE, note_decline
 from starling._graph.fusion import fusible_keys
 from starling._graph.graph import Key, TaskGraph
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 
 _SMALL_TASKS_MIN: Final = 64
 
@@ -38,7 +38,7 @@ class _Item(NamedTuple):
     position: int
 
 
-def batch_small_tasks(graph: TaskGraph, target: Target, compiler: Compiler) -> None:
+def batch_small_tasks(graph: TaskGraph, target: TargetCluster, compiler: Compiler) -> None:
     """Replaces `graph.nodes`, and updates `graph.native`."""
     layer_bytes = find_layer_bytes(graph)
     if count_small_tasks(graph, layer_bytes) < _SMALL_TASKS_MIN:

@@ -25,7 +25,7 @@ from starling._dask_compat.remote_access import RemoteAccess
 from starling._dask_compat.sources import Repeat, class_name, repeat_for
 from starling._worker.stalled_requests.hedging import hedged
 from starling._worker.store_waits import depth, limits, waiting
-from starling._worker.store_waits.gates import Group
+from starling._worker.store_waits.gates import GateGroup
 from starling._worker.store_waits.requests import limited, run_call
 from starling._worker.store_waits.waiting import keeping_slot as keeping_slot
 
@@ -53,7 +53,7 @@ class _Chunk(NamedTuple):
     key: str
     nbytes: int
     byte_range: ByteRange | None = None
-    group: Group | None = None
+    group: GateGroup | None = None
     """That of its block. `None` if Dask would request it alone."""
 
     @property
@@ -77,8 +77,8 @@ class Fetcher:
         self._expected: OrderedDict[object, _Chunk] = OrderedDict()
         self._requests: dict[object, _Request] = {}
         self._uploads: deque[_Request] = deque()
-        self._block_group: Group | None = None
-        self._upload_group: Group | None = None
+        self._block_group: GateGroup | None = None
+        self._upload_group: GateGroup | None = None
 
     def begin_block(self, object_count: int) -> None:
         """Precedes the announcement of a Zarr array's chunks or shards that zarr-python would read in one call."""

@@ -15,7 +15,7 @@ from starling import _fallbacks
 from starling._blocks import settings
 from starling._blocks.engine.lazy import Lazy
 from starling._blocks.explain.stand_ins import UNKNOWN, PersistedBlocks, stand_in_for
-from starling._blocks.explain.trials import Finding, Trials, Verdict
+from starling._blocks.explain.trials import TrialFinding, Trials, TrialVerdict
 from starling._blocks.graph.forms import Compiler
 from starling._blocks.graph.ordering import order_region
 from starling._blocks.graph.planning import FusionPlan, plan_fusion
@@ -60,7 +60,7 @@ def explain(collections: Sequence[Any]) -> str:
     return "\n".join([f"{given_count:,} tasks of blocks run as {fused_count:,}", *_format(findings)])
 
 
-def _try_tasks(graph: TaskGraph, plan: FusionPlan, persisted: PersistedBlocks) -> Counter[Finding]:
+def _try_tasks(graph: TaskGraph, plan: FusionPlan, persisted: PersistedBlocks) -> Counter[TrialFinding]:
     trials = Trials(settings.elements_min())
     results: dict[Key, object] = {}
 
@@ -98,8 +98,8 @@ def _pass_pieces(graph: TaskGraph, key: Key, value_of: Callable[[Key], object]) 
     return node(values) if all(isinstance(value, (list, tuple)) for value in values.values()) else UNKNOWN
 
 
-def _format(findings: Counter[Finding]) -> list[str]:
-    sections: dict[tuple[Verdict, str], list[str]] = defaultdict(list)
+def _format(findings: Counter[TrialFinding]) -> list[str]:
+    sections: dict[tuple[TrialVerdict, str], list[str]] = defaultdict(list)
     for finding, count in findings.most_common():
         sections[finding.verdict, finding.reason].append(f"  {finding.function} ({count:,})")
     lines = []
@@ -108,9 +108,9 @@ def _format(findings: Counter[Finding]) -> list[str]:
     return lines
 
 
-def _heading(verdict: Verdict, reason: str) -> str:
-    if verdict is Verdict.DECLINED:
+def _heading(verdict: TrialVerdict, reason: str) -> str:
+    if verdict is TrialVerdict.DECLINED:
         return f"runs as it is, since {reason}:"
-    if verdict is Verdict.UNDECIDED:
+    if verdict is TrialVerdict.UNDECIDED:
         return f"only the run can tell, because {reason}:"
     return f"native, unless the run finds that {reason}:" if reason else "native:"

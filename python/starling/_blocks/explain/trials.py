@@ -18,7 +18,7 @@ from starling._blocks.explain.stand_ins import UNKNOWN, signature_of, stand_in_f
 from starling._blocks.graph.preserved_inputs import call_preserves_inputs, parts_of
 from starling._blocks.program import Call
 from starling._blocks.rules.declaring import Original
-from starling._dask_compat.known_functions import Access, KnownFunction, Role, record_of
+from starling._dask_compat.known_functions import Access, CallRole, KnownFunction, record_of
 
 _TRIALS_MAX: Final = 20_000
 _ELEMENTS_MAX: Final = 4_000_000_000
@@ -31,7 +31,7 @@ _SHAPE: Final = 3
 """The positions of these among the arguments of a function that generates a block."""
 
 
-class Verdict(enum.IntEnum):
+class TrialVerdict(enum.IntEnum):
     """In the order of the report."""
 
     NATIVE = enum.auto()
@@ -39,16 +39,16 @@ class Verdict(enum.IntEnum):
     DECLINED = enum.auto()
 
 
-class Finding(NamedTuple):
+class TrialFinding(NamedTuple):
     function: str
-    verdict: Verdict
+    verdict: TrialVerdict
     reason: str
     """For a native call: the conditions on its elements, if it has any."""
 
 
 class _Trial(NamedTuple):
     result: object
-    findings: list[Finding]
+    findings: list[TrialFinding]
     operands: object = None
     """Keeps the objects alive whose ids are in its signature."""
 
@@ -58,14 +58,14 @@ class Trials:
         self._size_min = size_min
         self._trials: dict[Hashable, _Trial] = {}
         self._elements = 0
-        self.findings: Counter[Finding] = Counter()
+        self.findings: Counter[TrialFinding] = Counter()
 
     def judge(self, call: Call, registers: Sequence[Any], is_in_program: bool) -> object:
         """Adds the findings for a call, and returns the stand-in for its result."""
         function = registers[call.function]
         args, kwargs = call.arguments(registers)
         if not call.preserves_inputs:
-            trial = _Trial(UNKNOWN, [Finding(label_of(function), Verdict.DECLINED, UNKNOWN_CALL)])
+            trial = _Trial(UNKNOWN, [TrialFinding(label_of(function), TrialVerdict.DECLINED, UNKNOWN_CALL)])
         elif any(registers[operand] is UNKNOWN for operand in call.operands):
             trial = _undecided(function, _UNKNOWN_INPUT)
         else:
@@ -107,10 +107,10 @@ def _stored_elements(block: Any) -> int:
 
 def _deciding_arguments(record: KnownFunction | None, args: list[Any]) -> list[Any]:
     """Leaves out what differs between blocks, but affects neither the decision nor the form of the result."""
-    role = Role.OTHER if record is None else record.role
-    if role is Role.GENERATES_BLOCK:
+    role = CallRole.OTHER if record is None else record.role
+    if role is CallRole.GENERATES_BLOCK:
         return [*args[:_SEED], *args[_SEED + 1 :]]
-    if role is Role.READS_BLOCK and type(args[1]) is tuple:
+    if role is CallRole.READS_BLOCK and type(args[1]) is tuple:
         source, index, *options = args
         kinds = [item.step if type(item) is slice else type(item) for item in index]
         return [source, stand_ins.shape_of_read(source, index), kinds, *options]
@@ -122,13 +122,13 @@ def _undecided(function: Original, reason: str) -> _Trial:
     parts = list(parts_of(function))
     for part in parts:
         record = record_of(part.function)
-        if record is not None and record.role is Role.COLLECTS:
+        if record is not None and record.role is CallRole.COLLECTS:
             continue
         # A composition may have a rule as a whole.
         if len(parts) > 1 or (record is not None and record.rule is not None):
-            findings.append(Finding(label_of(part.function), Verdict.UNDECIDED, reason))
+            findings.append(TrialFinding(label_of(part.function), TrialVerdict.UNDECIDED, reason))
         else:
-            findings.append(Finding(label_of(part.function), Verdict.DECLINED, NO_RULE))
+            findings.append(TrialFinding(label_of(part.function), TrialVerdict.DECLINED, NO_RULE))
     return _Trial(UNKNOWN, findings)
 
 
@@ -139,7 +139,7 @@ class _DryDispatcher(Dispatcher):
         super().__init__(size_min, compares=False)
         self._is_in_program = is_in_program
         self._undecided = undecided
-        self.findings: list[Finding] = []
+        self.findings: list[TrialFinding] = []
 
     def call(self, function: Any, args: Sequence[object], kwargs: Mapping[str, object]) -> object:
         # It may be a later part of a composition.
@@ -163,7 +163,7 @@ class _DryDispatcher(Dispatcher):
 
     def _call_original(self, function: Original, args: Sequence[object], kwargs: Mapping[str, object]) -> object:
         record = record_of(function)
-        if record is not None and record.role is Role.READS_BLOCK:
+        if record is not None and record.role is CallRole.READS_BLOCK:
             return stand_ins.stand_in_for_read(*args[:2])
         if record is not None and record.access is not Access.NONE:
             return UNKNOWN
@@ -176,7 +176,7 @@ class _DryDispatcher(Dispatcher):
         if sum(block.size for block in stand_ins.blocks_in(args)) > _BLOCK_ELEMENTS_MAX:
             return UNKNOWN
         own_args: list[Any] = list(map(stand_in_for, args))
-        if record is not None and record.role is Role.GENERATES_BLOCK:
+        if record is not None and record.role is CallRole.GENERATES_BLOCK:
             if math.prod(own_args[_SHAPE]) > _BLOCK_ELEMENTS_MAX:
                 return UNKNOWN
             # Drawing would advance a generator of the user's graph.
@@ -184,11 +184,15 @@ class _DryDispatcher(Dispatcher):
         return super()._call_original(function, own_args, kwargs)
 
     def _count(self, record: KnownFunction | None, function: Original, outcome: Outcome, reason: str) -> None:
-        if record is not None and record.role is Role.COLLECTS:
+        if record is not None and record.role is CallRole.COLLECTS:
             return
         if outcome == "native":
-            self.findings.append(Finding(label_of(function), Verdict.NATIVE, ", or ".join(sorted(self._undecided))))
+            self.findings.append(
+                TrialFinding(label_of(function), TrialVerdict.NATIVE, ", or ".join(sorted(self._undecided)))
+            )
         elif outcome == "failed":
-            self.findings.append(Finding(label_of(function), Verdict.UNDECIDED, f"its trial has failed ({reason!r})"))
+            self.findings.append(
+                TrialFinding(label_of(function), TrialVerdict.UNDECIDED, f"its trial has failed ({reason!r})")
+            )
         else:
-            self.findings.append(Finding(label_of(function), Verdict.DECLINED, reason))
+            self.findings.append(TrialFinding(label_of(function), TrialVerdict.DECLINED, reason))

@@ -1,4 +1,4 @@
-"""Compiles the calls of a task to `Code`: a list of instructions that all tasks of its layer share.
+"""Compiles the calls of a task to `TaskCode`: a list of instructions that all tasks of its layer share.
 
 An instruction is one function call. Its operands are *registers*, which are numbered slots for values. The first
 registers hold the task's inputs, the next its literals, and then each instruction adds one for its result.
@@ -18,7 +18,7 @@ from starling._blocks.graph.preserved_inputs import call_preserves_inputs, parts
 from starling._blocks.program import UNKNOWN_USES, Call
 from starling._dask_compat.flat_tasks import Kind, Operand, Structure
 from starling._dask_compat.joins import Facts, Reads, Writes
-from starling._dask_compat.known_functions import Access, Role, record_of
+from starling._dask_compat.known_functions import Access, CallRole, record_of
 
 
 class Instruction(NamedTuple):
@@ -26,7 +26,7 @@ class Instruction(NamedTuple):
     """The registers of the function and its arguments."""
     keywords: tuple[str, ...]
     """The names of the last arguments."""
-    role: Role
+    role: CallRole
     """The role of its function. For a composed function, that of the part that is called first."""
     preserves_inputs: bool
     """True if it changes no array. Otherwise it may do anything."""
@@ -37,7 +37,7 @@ class Instruction(NamedTuple):
 
 
 @dataclasses.dataclass(frozen=True, eq=False)
-class Code:
+class TaskCode:
     """The instructions of a task, or of several joined tasks, without the values of their inputs and literals."""
 
     input_count: int
@@ -67,27 +67,27 @@ class Code:
 
     @functools.cached_property
     def combines_partials(self) -> bool:
-        return any(instruction.role is Role.COMBINES_PARTIALS for instruction in self.instructions)
+        return any(instruction.role is CallRole.COMBINES_PARTIALS for instruction in self.instructions)
 
     @functools.cached_property
     def selects_from_concatenation(self) -> bool:
         """True if a selection comes anywhere after a concatenation."""
         has_concatenated = False
         for instruction in self.instructions:
-            if instruction.role is Role.CONCATENATES:
+            if instruction.role is CallRole.CONCATENATES:
                 has_concatenated = True
-            elif instruction.role is Role.SELECTS and has_concatenated:
+            elif instruction.role is CallRole.SELECTS and has_concatenated:
                 return True
         return False
 
     @functools.cached_property
     def generated_blocks(self) -> int:
         """The number of instructions that generate a block."""
-        return sum(instruction.role is Role.GENERATES_BLOCK for instruction in self.instructions)
+        return sum(instruction.role is CallRole.GENERATES_BLOCK for instruction in self.instructions)
 
     @functools.cached_property
     def reads(self) -> list[Instruction]:
-        return [instruction for instruction in self.instructions if instruction.role is Role.READS_BLOCK]
+        return [instruction for instruction in self.instructions if instruction.role is CallRole.READS_BLOCK]
 
     @functools.cached_property
     def source_registers(self) -> list[int]:
@@ -132,14 +132,14 @@ class Code:
         for register in computed:
             instruction = self.instructions[register - first_computed]
             instructions.append(_renumber_operands(instruction, new_registers))
-        code = Code(len(inputs), len(literals), tuple(instructions), results=(new_registers[result],))
+        code = TaskCode(len(inputs), len(literals), tuple(instructions), results=(new_registers[result],))
         return Extract(code, inputs, literals)
 
 
 class Extract(NamedTuple):
     """A part of a larger code."""
 
-    code: Code
+    code: TaskCode
     inputs: list[int]
     """For each input of the part, its register in the larger code."""
     literals: list[int]
@@ -148,7 +148,7 @@ class Extract(NamedTuple):
 
 def facts_of(instructions: Sequence[Instruction]) -> Facts:
     """Returns what these instructions may do besides computing."""
-    reads = any(instruction.role is Role.READS_BLOCK for instruction in instructions)
+    reads = any(instruction.role is CallRole.READS_BLOCK for instruction in instructions)
     writes = any(instruction.writes for instruction in instructions)
     may_change_inputs = not all(instruction.preserves_inputs for instruction in instructions)
     return Facts(
@@ -165,7 +165,7 @@ def _renumber_operands(instruction: Instruction, new_registers: Mapping[int, int
     return instruction._replace(operands=operands)
 
 
-def compile_calls(structure: Structure, input_count: int, literals: Sequence[object]) -> Code:
+def compile_calls(structure: Structure, input_count: int, literals: Sequence[object]) -> TaskCode:
     """Compiles a flattened task."""
     registers: dict[Operand, int] = {}
     for index in range(input_count):
@@ -184,7 +184,7 @@ def compile_calls(structure: Structure, input_count: int, literals: Sequence[obj
         instructions.append(_make_instruction(function, operand_registers, keywords, preserves_inputs))
         registers[Kind.CALL, call_index] = len(registers)
     result = registers[structure.resolve(structure.result)]
-    return Code(input_count, len(literals), tuple(instructions), results=(result,))
+    return TaskCode(input_count, len(literals), tuple(instructions), results=(result,))
 
 
 def _make_instruction(
@@ -192,7 +192,7 @@ def _make_instruction(
 ) -> Instruction:
     # A composed function has several parts, and an unknown part has no record.
     records = [record_of(part.function) for part in parts_of(function)]
-    role = records[0].role if records[0] else Role.OTHER
+    role = records[0].role if records[0] else CallRole.OTHER
     writes = any(record and record.access is Access.WRITES for record in records)
     has_worthwhile_rule = any(record and record.rule and record.rule.is_worthwhile for record in records)
     is_worthwhile = preserves_inputs and has_worthwhile_rule
@@ -202,13 +202,13 @@ def _make_instruction(
 class Wired(NamedTuple):
     """One of the codes that :func:`join_codes` joins, with the origin of its inputs."""
 
-    code: Code
+    code: TaskCode
     sources: tuple[int, ...]
     """The source of each input. Among `n` codes, a source below `n` is the index of the code that computes the input,
     and the source `n + i` is input `i` of the joined code."""
 
 
-def join_codes(wiring: Sequence[Wired], order: Iterable[int], outputs: Sequence[int], input_count: int) -> Code:
+def join_codes(wiring: Sequence[Wired], order: Iterable[int], outputs: Sequence[int], input_count: int) -> TaskCode:
     """Joins several codes into one, which runs them in the given order and returns the results of `outputs`.
 
     `order` and `outputs` have indices into `wiring`. The literals are those of all codes, in the order of `wiring`.
@@ -233,4 +233,4 @@ def join_codes(wiring: Sequence[Wired], order: Iterable[int], outputs: Sequence[
             instructions.append(_renumber_operands(instruction, new_registers))
         register_by_source[index] = new_registers[code.results[0]]
     results = tuple(register_by_source[output] for output in outputs)
-    return Code(input_count, value_count - input_count, tuple(instructions), results)
+    return TaskCode(input_count, value_count - input_count, tuple(instructions), results)

@@ -19,7 +19,7 @@ Chooser: TypeAlias = Callable[[int, list[int]], list[int]]
 """Takes a region and the regions of its inputs, and returns those of them that it should join."""
 
 
-class Limits(NamedTuple):
+class RegionLimits(NamedTuple):
     """Of one region."""
 
     read_elements: float
@@ -53,7 +53,7 @@ class Contraction:
         # A task of each region that has stayed apart from this one.
         self._dependents: dict[int, list[int]] = defaultdict(list)
 
-    def contract(self, order: Iterable[int], choose: Chooser, gathers: Collection[int], limits: Limits) -> None:
+    def contract(self, order: Iterable[int], choose: Chooser, gathers: Collection[int], limits: RegionLimits) -> None:
         """Joins each region with those of its inputs that `choose` gives, if that keeps it below all their other
         dependents. `order` has the regions with inputs, each after those."""
         levels = self.levels
@@ -98,7 +98,7 @@ class Contraction:
         counts = [self._outputs[region] for region in set(self.owners) if self.read_elements[region]]
         return max(1, sum(counts) / len(counts)) if counts else 1
 
-    def _fits(self, parts: list[int], limits: Limits) -> bool:
+    def _fits(self, parts: list[int], limits: RegionLimits) -> bool:
         """A limit that one of the parts already exceeds only must not be exceeded further."""
         reads = input_count = calls = outputs = 0
         for part in parts:

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
-from starling._blocks.graph.code import Code, Wired, compile_calls, join_codes
+from starling._blocks.graph.code import TaskCode, Wired, compile_calls, join_codes
 from starling._dask_compat.flat_tasks import FlatTask, flatten_task
 from starling._dask_compat.graphs import Alias, GraphNode, Task
 from starling._dask_compat.lazy_tasks import BlockwiseLayer, ChainTask, LayerTask
@@ -27,7 +27,7 @@ _INDEX_TYPES: Final = frozenset((type(None), int, slice, str, bytes, np.int64))
 class Form:
     """What some tasks of one layer have in common: their code, and all literals except the variables."""
 
-    code: Code
+    code: TaskCode
     example: Sequence[object]
     """The literals of one of them."""
     variables: set[int] = dataclasses.field(default_factory=set)
@@ -99,8 +99,8 @@ class Compiler:
         # `None` for the chains that Dask rewrites.
         self._chain_forms: dict[tuple[Form, ...], Form | None] = {}
         self._flattened: dict[int, _Flattened] = {}
-        self._codes_by_functions: dict[Hashable, Code] = {}
-        self._codes_by_value: dict[Hashable, Code] = {}
+        self._codes_by_functions: dict[Hashable, TaskCode] = {}
+        self._codes_by_value: dict[Hashable, TaskCode] = {}
         self._join_chain = functools.cache(_join_chain)
 
     def compile(self, node: Any) -> tuple[Form | None, Sequence[Key]]:
@@ -189,7 +189,7 @@ class Compiler:
         self._flattened[id(node)] = _Flattened(node, form, task.inputs, task.literals)
         return form, task.inputs
 
-    def _code_of(self, task: FlatTask, signature: Hashable) -> Code:
+    def _code_of(self, task: FlatTask, signature: Hashable) -> TaskCode:
         # The example of a form keeps the functions alive, so their ids stay their own.
         code = self._codes_by_functions.get(signature)
         if code is None:
@@ -207,7 +207,7 @@ def _signature(task: FlatTask) -> Hashable:
     return task.structure, *map(id, functions), *map(type, task.literals)
 
 
-def _join_chain(codes: tuple[Code, ...]) -> Code:
+def _join_chain(codes: tuple[TaskCode, ...]) -> TaskCode:
     """The first code takes the chain's inputs, and each other one the result of the code before it."""
     first, *later = codes
     count = len(codes)
@@ -224,7 +224,7 @@ def _is_index(value: object) -> bool:
     return type(value) in _INDEX_TYPES
 
 
-def _count_read_elements(code: Code, literals: Sequence[object]) -> int:
+def _count_read_elements(code: TaskCode, literals: Sequence[object]) -> int:
     """An estimate from the slices of the reads. An index that another task computes counts as nothing."""
     total = 0
     for read in code.reads:

@@ -13,18 +13,18 @@ from typing import Any, Final
 
 import numpy as np
 
-from starling._blocks.graph.code import Code, Extract, facts_of
+from starling._blocks.graph.code import Extract, TaskCode, facts_of
 from starling._blocks.graph.forms import Form
 from starling._blocks.graph.outcomes import number_outcomes
 from starling._blocks.graph.table import TaskTable
 from starling._blocks.graph.task_facts import TaskFacts
 from starling._dask_compat.joins import ONLY_COMPUTES, Facts, Join, may_join
-from starling._dask_compat.known_functions import Role
+from starling._dask_compat.known_functions import CallRole
 from starling._graph.graph import Key
 
 _SHARING_MIN: Final = 4
 """A value gets a task of its own if so many tasks share it, on average."""
-_COSTLY_ROLES: Final = (Role.READS_BLOCK, Role.FACTORIZES)
+_COSTLY_ROLES: Final = (CallRole.READS_BLOCK, CallRole.FACTORIZES)
 
 
 def hoist_invariants(table: TaskTable, fusible: set[Key], facts: TaskFacts, has_separate_outcomes: bool) -> None:
@@ -68,7 +68,7 @@ def _find_candidates(form: Form) -> dict[int, frozenset[int]]:
     return {register: deciding[register] for register in costly if unique.isdisjoint(deciding[register])}
 
 
-def _may_hoist(code: Code, has_retries: bool) -> bool:
+def _may_hoist(code: TaskCode, has_retries: bool) -> bool:
     """The last instruction gives the task's own result, and so stays. It may be a write."""
     inner = code.instructions[:-1]
     if not any(instruction.role in _COSTLY_ROLES for instruction in inner):
@@ -91,7 +91,7 @@ class _Group:
         self._members = members
         self.form = table.form_of(members[0])
         self._columns: dict[int, list[Hashable]] = {}
-        self._new_forms: dict[Code, Form] = {}
+        self._new_forms: dict[TaskCode, Form] = {}
 
     def hoist(self, candidates: Mapping[int, frozenset[int]], name: str) -> None:
         table = self._table

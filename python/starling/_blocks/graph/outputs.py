@@ -10,14 +10,14 @@ from __future__ import annotations
 from collections.abc import Collection, Hashable, Mapping, Sequence
 from typing import Final
 
-from starling._blocks.graph.code import Code
-from starling._dask_compat.known_functions import Role
+from starling._blocks.graph.code import TaskCode
+from starling._dask_compat.known_functions import CallRole
 
-_SIZE_KEEPING: Final = (Role.READS_BLOCK, Role.GENERATES_BLOCK, Role.KEEPS_SIZE)
+_SIZE_KEEPING: Final = (CallRole.READS_BLOCK, CallRole.GENERATES_BLOCK, CallRole.KEEPS_SIZE)
 _SPARE_PARTS_MAX: Final = 16
 
 
-def keeps_size(code: Code, result: int) -> bool:
+def keeps_size(code: TaskCode, result: int) -> bool:
     """True if only reads and elementwise steps lead to this register."""
     return all(instruction.role in _SIZE_KEEPING for instruction in code.extract(result).code.instructions)
 

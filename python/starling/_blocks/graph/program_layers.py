@@ -6,7 +6,7 @@ import functools
 from collections.abc import Sequence
 from typing import Any, Final
 
-from starling._blocks.graph.code import Code
+from starling._blocks.graph.code import TaskCode
 from starling._blocks.graph.forms import CompiledLayer, Form
 from starling._blocks.graph.table import TaskTable
 from starling._blocks.program import StoredProgram, run_program
@@ -24,7 +24,7 @@ class ProgramLayer(CompiledLayer):
 
     function = run_program
 
-    def __init__(self, table: TaskTable, code: Code, program: StoredProgram, parts: Sequence[Form]) -> None:
+    def __init__(self, table: TaskTable, code: TaskCode, program: StoredProgram, parts: Sequence[Form]) -> None:
         self.table = table
         self.code = code
         self.program = program

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from starling._blocks.graph.contraction import Contraction, Limits
+from starling._blocks.graph.contraction import Contraction, RegionLimits
 from starling._blocks.graph.forms import Form
 from starling._blocks.graph.table import Edges, Mask, Numbers, TaskTable
 
@@ -73,7 +73,7 @@ def find_regions(
     is_exported = _find_unaligned(tasks) | tasks.is_end
     is_exported[tasks.edges.sources[is_gathered]] = True
     calls, reads = _measure_tasks(tasks, block_elements)
-    limits = Limits(_READ_ELEMENTS_MAX, max(_OUTPUTS_MIN, 2 * _READ_ELEMENTS_MAX // max(1, block_elements)))
+    limits = RegionLimits(_READ_ELEMENTS_MAX, max(_OUTPUTS_MIN, 2 * _READ_ELEMENTS_MAX // max(1, block_elements)))
 
     # A block that leaves its region anyway would keep the region's other results alive. So each round starts afresh,
     # and keeps apart the blocks that the round before could not join with all their dependents.
@@ -187,7 +187,7 @@ def _measure_tasks(tasks: _Tasks, block_elements: int) -> tuple[list[int], list[
     return [calls[form] for form in tasks.forms], read_elements
 
 
-def _align(regions: Contraction, tasks: _Tasks, aligned: set[int], gathers: set[int], limits: Limits) -> set[int]:
+def _align(regions: Contraction, tasks: _Tasks, aligned: set[int], gathers: set[int], limits: RegionLimits) -> set[int]:
     """Returns the aligned blocks that still leave their regions."""
     if not aligned:
         return set()
@@ -210,7 +210,7 @@ def _align(regions: Contraction, tasks: _Tasks, aligned: set[int], gathers: set[
     return aligned.intersection(itertools.chain.from_iterable(regions.inputs))
 
 
-def _combine_partials(regions: Contraction, tasks: _Tasks, gathers: set[int], limits: Limits) -> None:
+def _combine_partials(regions: Contraction, tasks: _Tasks, gathers: set[int], limits: RegionLimits) -> None:
     """Joins a step of a reduction with the regions of its partial results, if nothing else needs those."""
     forms = [form for form in set(tasks.forms) if form is not None]
     combining = {form for form in forms if form.code.combines_partials or form.code.selects_from_concatenation}

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from starling._blocks import settings
-from starling._blocks.graph.code import Code, Wired, join_codes
+from starling._blocks.graph.code import TaskCode, Wired, join_codes
 from starling._blocks.graph.forms import Form
 from starling._blocks.graph.ordering import order_region
 from starling._blocks.graph.outputs import keeps_size, number_parts
@@ -29,7 +29,7 @@ from starling._graph.graph import Key, TaskGraph
 class _Joined(NamedTuple):
     """The tasks of a region as one code."""
 
-    code: Code
+    code: TaskCode
     members: Sequence[int]
     forms: tuple[Form, ...]
     inputs: Sequence[int]
@@ -173,7 +173,7 @@ def _find_private(graph: TaskGraph, plan: FusionPlan) -> list[bool]:
     return list(is_private.tolist())
 
 
-def _join_shape(codes: tuple[Code, ...], operands: tuple[int, ...], outputs: tuple[int, ...]) -> Code:
+def _join_shape(codes: tuple[TaskCode, ...], operands: tuple[int, ...], outputs: tuple[int, ...]) -> TaskCode:
     """`operands` has the `Wired.sources` of all codes, one after the other."""
     remaining = iter(operands)
     wiring = [Wired(code, tuple(itertools.islice(remaining, code.input_count))) for code in codes]

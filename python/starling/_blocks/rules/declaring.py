@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeAlias
 
-from starling._dask_compat.known_functions import Example, KnownFunction, Role, Rule, register
+from starling._dask_compat.known_functions import CallRole, Example, KnownFunction, Rule, register
 
 Original: TypeAlias = Callable[..., Any]
 """The library's function that a rule replaces."""
@@ -16,7 +16,7 @@ def pure(
     name: str,
     rule: Rule | None = None,
     *,
-    role: Role = Role.OTHER,
+    role: CallRole = CallRole.OTHER,
     earlier_module: str | None = None,
     positional_max: int | None = None,
 ) -> None:

@@ -13,7 +13,7 @@ from starling._blocks.engine.lazy import Array, Block, DType, Lazy, Operation, a
 from starling._blocks.engine.passes import force, try_force
 from starling._blocks.rules.declaring import Original, example, pure
 from starling._dask_compat import block_functions
-from starling._dask_compat.known_functions import Example, Role, Rule, add_rule, operators
+from starling._dask_compat.known_functions import CallRole, Example, Rule, add_rule, operators
 
 OPERATORS: Final[dict[str, np.ufunc]] = {
     "abs": np.absolute,
@@ -124,7 +124,7 @@ def _operands_example(function: np.ufunc, block: Array) -> Example:
 
 
 _deferring: Final = functools.partial(Rule, only_defers=True)
-_elementwise: Final = functools.partial(pure, role=Role.KEEPS_SIZE)
+_elementwise: Final = functools.partial(pure, role=CallRole.KEEPS_SIZE)
 
 for _name in OPERATORS:
     add_rule(operators.ELEMENTWISE[_name], _deferring(operator, _operands_example, broadcasts=True))

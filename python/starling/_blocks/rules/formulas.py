@@ -13,7 +13,7 @@ from starling._blocks.engine.passes import force, view_of
 from starling._blocks.rules.declaring import Original, example, pure
 from starling._blocks.rules.tracing import Traced, untrace
 from starling._dask_compat.block_functions import with_helpers
-from starling._dask_compat.known_functions import Example, Role, Rounding, Rule, known_name
+from starling._dask_compat.known_functions import CallRole, Example, Rounding, Rule, known_name
 
 _COARSENING: Final = ("all", "any", "max", "mean", "median", "min", "sum")
 
@@ -70,6 +70,6 @@ def _score_example(_: Original, block: Array) -> Example:
 pure("dask.array.chunk", "coarsen", Rule(coarsen, _coarsen_example, rounding=Rounding.FORMULA))
 pure("dask.array.routines", "_gradient_kernel", Rule(gradient, _gradient_example, helpers=("np",)))
 for _name in "diff_forward", "interp_forward":
-    pure("xgcm.gridops", _name, Rule(stencil, lambda _, block: example(block)), role=Role.KEEPS_SIZE)
+    pure("xgcm.gridops", _name, Rule(stencil, lambda _, block: example(block)), role=CallRole.KEEPS_SIZE)
 for _name in "_mae", "_me", "_mse", "_pearson_r", "_rmse":
     pure("xskillscore.core.np_deterministic", _name, Rule(score, _score_example, rounding=Rounding.FORMULA))

@@ -36,7 +36,7 @@ from starling._blocks.rules.group_statistics import combine_variances, group_qua
 from starling._blocks.rules.partials import Stack, keep_lazy
 from starling._dask_compat import block_functions
 from starling._dask_compat.block_functions import helper_of, with_helpers
-from starling._dask_compat.known_functions import Example, Role, Rounding, Rule, find_function, known_name
+from starling._dask_compat.known_functions import CallRole, Example, Rounding, Rule, find_function, known_name
 from starling._dask_compat.releases import version_of
 
 _EXTREMES: Final = {"min": MIN, "max": MAX, "all": MIN, "any": MAX}
@@ -418,18 +418,18 @@ _moved(
     "flox.dask",
     "_aggregate",
     Rule(aggregate, _aggregate_example, rounding=Rounding.REDUCTION),
-    role=Role.COMBINES_PARTIALS,
+    role=CallRole.COMBINES_PARTIALS,
 )
 _moved(
     "flox.dask",
     "_simple_combine",
     Rule(simple_combine, _combine_example, helpers=("conc2", "reindex_intermediates"), rounding=Rounding.REDUCTION),
-    role=Role.COMBINES_PARTIALS,
+    role=CallRole.COMBINES_PARTIALS,
 )
 _moved(
     "flox.dask", "_expand_dims", Rule(expand_dims, lambda _, block: example(_partial_mean(block)), is_for_any_size=True)
 )
 _moved("flox.dask", "_extract_result")
 _moved("flox.dask", "reindex_intermediates", Rule(reindex, _reindex_example, is_for_any_size=True))
-_moved("flox.factorize", "_lazy_factorize_wrapper", role=Role.FACTORIZES)
+_moved("flox.factorize", "_lazy_factorize_wrapper", role=CallRole.FACTORIZES)
 _moved("flox.factorize", "_ravel_factorized")

@@ -14,7 +14,7 @@ from starling._blocks.engine.bins import are_even, find_bins, sum_by_bins
 from starling._blocks.engine.lazy import Array, Block, DType, as_block
 from starling._blocks.engine.passes import force
 from starling._blocks.rules.declaring import Original, example, pure
-from starling._dask_compat.known_functions import Example, Role, Rounding, Rule
+from starling._dask_compat.known_functions import CallRole, Example, Rounding, Rule
 
 _COMPARISONS_MAX: Final = 12
 """For more values, NumPy's table or sort is as fast as one comparison with each."""
@@ -143,6 +143,6 @@ _histogram_rule: Final = functools.partial(Rule, rounding=Rounding.HISTOGRAM)
 pure(_DASK, "_block_hist", _histogram_rule(histogram, _histogram_example))
 pure(_DASK, "_block_histogramdd_multiarg", _histogram_rule(joint_histogram, _joint_example))
 pure(_DASK, "_block_histogramdd_rect", _histogram_rule(joint_histogram_of_columns, _columns_example))
-pure(_DASK, "_isin_kernel", Rule(isin, lambda _, block: example(block, np.array(_EDGES))), role=Role.KEEPS_SIZE)
-pure("numpy", "digitize", Rule(digitize, lambda _, block: example(block, bins=_EDGES)), role=Role.KEEPS_SIZE)
+pure(_DASK, "_isin_kernel", Rule(isin, lambda _, block: example(block, np.array(_EDGES))), role=CallRole.KEEPS_SIZE)
+pure("numpy", "digitize", Rule(digitize, lambda _, block: example(block, bins=_EDGES)), role=CallRole.KEEPS_SIZE)
 pure("xhistogram.core", "_bincount", _histogram_rule(xhistogram, _xhistogram_example))

@@ -15,7 +15,7 @@ from starling._blocks.engine import lazy, passes, steps, unit_axes
 from starling._blocks.engine.lazy import Block, Lazy, LazyList, as_block
 from starling._blocks.rules.declaring import Original, example, pure
 from starling._dask_compat.block_functions import SHUFFLE_MODULE
-from starling._dask_compat.known_functions import Role, Rule, add_rule, operators
+from starling._dask_compat.known_functions import CallRole, Rule, add_rule, operators
 
 
 def make_list(_: Original, *items: object, typ: object = None, constructor: object = None) -> LazyList:
@@ -103,17 +103,20 @@ pure(
     "dask.array.chunk",
     "getitem",
     _layout_rule(getitem, lambda _, block: example(block, (1, None, slice(1, 3)))),
-    role=Role.SELECTS,
+    role=CallRole.SELECTS,
 )
 pure("dask.array.core", "concatenate_axes", _layout_rule(concatenate_axes, lambda _, block: example([[block]], (0, 2))))
 pure(
     "dask.array.core",
     "concatenate_shaped",
     _layout_rule(concatenate_shaped, lambda _, block: example([block, block[:, 1:]], (1, 2, 1))),
-    role=Role.CONCATENATES,
+    role=CallRole.CONCATENATES,
 )
 pure(
-    "numpy", "transpose", _layout_rule(transpose, lambda _, block: example(block, axes=(1, 2, 0))), role=Role.KEEPS_SIZE
+    "numpy",
+    "transpose",
+    _layout_rule(transpose, lambda _, block: example(block, axes=(1, 2, 0))),
+    role=CallRole.KEEPS_SIZE,
 )
 pure(
     "numpy.lib.stride_tricks",
@@ -123,18 +126,18 @@ pure(
 )
 
 # The other functions that move elements.
-pure(SHUFFLE_MODULE, "_getitem", role=Role.SELECTS)
+pure(SHUFFLE_MODULE, "_getitem", role=CallRole.SELECTS)
 pure(SHUFFLE_MODULE, "concatenate_arrays")
 pure("dask.array.core", "_np_vindex")
 pure("dask.array.core", "_vindex_merge")
-pure("dask.array.core", "_vindex_slice_and_transpose", role=Role.SELECTS)
+pure("dask.array.core", "_vindex_slice_and_transpose", role=CallRole.SELECTS)
 pure("dask.array.core", "concatenate3")
-pure("dask.array.core", "finalize", role=Role.COLLECTS)
+pure("dask.array.core", "finalize", role=CallRole.COLLECTS)
 pure("dask.array.overlap", "_trim")
 pure("dask.array.reshape", "_reshape_blockwise")
 pure("starling._blocks.symmetric_products", "mirror_block")
-pure("starling._shuffle.arrays.rechunk", "cut_pieces", role=Role.KEEPS_SIZE)
-pure("starling._shuffle.arrays.rechunk", "read_boxes", role=Role.KEEPS_SIZE)
+pure("starling._shuffle.arrays.rechunk", "cut_pieces", role=CallRole.KEEPS_SIZE)
+pure("starling._shuffle.arrays.rechunk", "read_boxes", role=CallRole.KEEPS_SIZE)
 pure("starling._shuffle.arrays.rechunk", "write_block")
 pure("starling._shuffle.arrays.shuffle", "read_positions")
 pure("starling._shuffle.arrays.shuffle", "write_positions")
@@ -144,6 +147,6 @@ for _name in "broadcast_to", "expand_dims", "reshape", "squeeze":
 # The functions that create blocks.
 pure("dask.array.chunk", "arange")
 pure("dask.array.chunk", "linspace")
-pure("dask.array.wrap", "_broadcast_trick_inner", role=Role.KEEPS_SIZE)
+pure("dask.array.wrap", "_broadcast_trick_inner", role=CallRole.KEEPS_SIZE)
 for _name in "empty_like", "full_like", "ones_like", "zeros_like":
     pure("numpy", _name)

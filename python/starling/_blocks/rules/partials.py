@@ -16,7 +16,15 @@ from starling._blocks.engine.lazy import Array, Block, as_block
 from starling._blocks.engine.passes import force
 from starling._blocks.rules.declaring import Original, example, pure
 from starling._dask_compat.block_functions import is_toolz, with_helpers
-from starling._dask_compat.known_functions import Example, KnownFunction, Role, Rounding, Rule, known_name, record_of
+from starling._dask_compat.known_functions import (
+    CallRole,
+    Example,
+    KnownFunction,
+    Rounding,
+    Rule,
+    known_name,
+    record_of,
+)
 
 
 class Stack:
@@ -122,7 +130,7 @@ COMPOSED: Final = KnownFunction(
 )
 """For that function followed by a reduction. No module has such a composition, so it is not registered."""
 
-_combining: Final = functools.partial(pure, role=Role.COMBINES_PARTIALS)
+_combining: Final = functools.partial(pure, role=CallRole.COMBINES_PARTIALS)
 _mean_rule: Final = functools.partial(
     Rule, example=_means_example, helpers=("concatenate2",), rounding=Rounding.REDUCTION
 )

@@ -11,7 +11,7 @@ from starling._blocks.engine import lazy, passes
 from starling._blocks.engine.lazy import Array
 from starling._blocks.positions import Part
 from starling._blocks.rules.declaring import Original, example, pure
-from starling._dask_compat.known_functions import Access, KnownFunction, Role, Rule, Source, register
+from starling._dask_compat.known_functions import Access, CallRole, KnownFunction, ReaderSource, Rule, register
 
 _BORROWED_ELEMENTS_MIN: Final = 16 * 1024
 """The steps after a lazy copy are native, which takes longer than NumPy for a smaller array."""
@@ -58,11 +58,11 @@ READ_PART: Final = KnownFunction(
     modules=(__name__,),
     changes_arguments=False,
     access=Access.READS,
-    source=Source.ARRAY,
-    role=Role.READS_BLOCK,
+    source=ReaderSource.ARRAY,
+    role=CallRole.READS_BLOCK,
 )
 """`storage.py` adds its rule."""
 register(READ_PART)
 pure(__name__, "getitem", Rule(_getitem_lazily, lambda _, block: example(block, (1, [3, 0])), is_for_any_size=True))
 # It is no call of the user's graph, so reports leave it out.
-pure(positions.__name__, "crop", role=Role.COLLECTS)
+pure(positions.__name__, "crop", role=CallRole.COLLECTS)

@@ -13,7 +13,7 @@ from starling._blocks.decline import is_dry_run, require
 from starling._blocks.engine.draws import Distribution, draw
 from starling._blocks.engine.lazy import Array
 from starling._blocks.rules.declaring import Original, example, pure
-from starling._dask_compat.known_functions import Example, Role, Rule
+from starling._dask_compat.known_functions import CallRole, Example, Rule
 
 _METHODS_OF_RANDOM_STATE: Final = ("random", "random_sample", "uniform", "normal", "standard_normal")
 _METHODS_OF_GENERATOR: Final = ("random", "uniform")
@@ -135,4 +135,4 @@ for _name, _replace, _example in (
     ("_apply_random", draw_as_random_state, _random_state_example),
     ("_apply_random_func", draw_as_generator, _generator_example),
 ):
-    pure("dask.array.random", _name, Rule(_replace, _example, is_for_any_size=True), role=Role.GENERATES_BLOCK)
+    pure("dask.array.random", _name, Rule(_replace, _example, is_for_any_size=True), role=CallRole.GENERATES_BLOCK)

@@ -17,7 +17,7 @@ from starling._blocks.engine.folds import axes_of
 from starling._blocks.engine.lazy import Array, Block, as_block
 from starling._blocks.rules.declaring import Original, example, pure
 from starling._blocks.rules.nested_calls import call_exact_rule
-from starling._dask_compat.known_functions import Example, Role, Rule
+from starling._dask_compat.known_functions import CallRole, Example, Rule
 
 
 def cumsum(original: Original, block: object, axis: int, dtype: DTypeLike | None = None) -> Array:
@@ -96,9 +96,9 @@ _of_xarray: Final = functools.partial(pure, "xarray.compat.dask_array_ops", earl
 
 for _name in "cumsum", "nancumsum":
     pure("numpy", _name, Rule(cumsum, lambda _, block: example(block, 1)))
-pure(_DASK, "_cumsum_merge", Rule(add_carry, _carry_example), role=Role.KEEPS_SIZE)
+pure(_DASK, "_cumsum_merge", Rule(add_carry, _carry_example), role=CallRole.KEEPS_SIZE)
 pure(_DASK, "_prefixscan_combine", Rule(scan_later_block, _later_example))
 pure(_DASK, "_prefixscan_first", Rule(scan_first_block, lambda _, block: example(np.cumsum, block, 0, "f8")))
 _of_xarray("_dtype_push", Rule(fill_forward, _fill_example, is_for_any_size=True))
-_of_xarray("_fill_with_last_one", Rule(fill_with_carry, _carry_example), role=Role.KEEPS_SIZE)
+_of_xarray("_fill_with_last_one", Rule(fill_with_carry, _carry_example), role=CallRole.KEEPS_SIZE)
 pure("xarray.core.duck_array_ops", "_push", Rule(fill_forward, _fill_example, is_for_any_size=True))

@@ -22,7 +22,7 @@ from starling._blocks.positions import Part, is_integer
 from starling._blocks.rules.declaring import Original, example, pure
 from starling._blocks.rules.parts import READ_PART, BlockPart
 from starling._dask_compat import block_functions, stored_arrays
-from starling._dask_compat.known_functions import Check, Example, Role, Rule, add_rule, file_functions
+from starling._dask_compat.known_functions import CallRole, Check, Example, Rule, add_rule, file_functions
 from starling._dask_compat.sources import Repeat, class_name, repeat_for
 from starling._worker.store_waits.borrowed_results import final_write
 from starling.errors import FutureCancelledError
@@ -186,7 +186,7 @@ def _write_example(_: Original, block: Array) -> Example:
 
 
 for _reader in *file_functions.READERS, READ_PART:
-    if _reader.role is Role.READS_BLOCK:
+    if _reader.role is CallRole.READS_BLOCK:
         add_rule(_reader, Rule(read, Check.FIRST_BLOCK, is_for_any_size=True))
 add_rule(file_functions.STORE_BLOCK, Rule(write, _write_example, helpers=("fuse_slice",)))
 

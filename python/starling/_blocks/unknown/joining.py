@@ -16,11 +16,11 @@ from starling._declines import OLDER_NODE, note_decline
 from starling._graph.call_lists import compile_pattern
 from starling._graph.fusion import fusible_keys
 from starling._graph.graph import Key, TaskGraph
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 from starling._protocol.fused_steps import BranchStep, CallList, run_branches
 
 
-def join_neighbors(graph: TaskGraph, target: Target) -> None:
+def join_neighbors(graph: TaskGraph, target: TargetCluster) -> None:
     """Replaces `graph.nodes`, and updates `graph.splits`, `graph.chain_ends` and `graph.native`."""
     tasks = Tasks(graph)
     layers = tasks.unknown_layers()

@@ -16,7 +16,7 @@ from starling._core import addresses
 from starling._core.sizes import parse_bytes
 from starling._settings import config, keywords, nodes, table
 from starling._settings.options import SCHEDULER_OPTIONS, WORKER_OPTIONS
-from starling._settings.support import Status
+from starling._settings.support import SupportStatus
 
 NodeOptions = dict[str, Any]
 """Options by name. A list repeats its option, `True` is a flag, and `None` and `False` leave it out."""
@@ -69,7 +69,7 @@ def _parser(role: str) -> argparse.ArgumentParser:
         allow_abbrev=False,
     )
     for name, (metavar, support) in (WORKER_OPTIONS if role == "worker" else SCHEDULER_OPTIONS).items():
-        text = support.text if support.status is Status.WORKS else f"No effect. {support.text}"
+        text = support.text if support.status is SupportStatus.WORKS else f"No effect. {support.text}"
         if metavar is None:
             flag: Any = "store_true" if name == "--version" else argparse.BooleanOptionalAction
             parser.add_argument(name, dest=name, action=flag, help=text)
@@ -99,7 +99,7 @@ def _node_options(program: str) -> dict[str, bool]:
 def _warn_of_unsupported(role: str, values: Mapping[str, Any]) -> None:
     for name, (_, support) in (WORKER_OPTIONS if role == "worker" else SCHEDULER_OPTIONS).items():
         is_plain = name == "--worker-class" and keywords.is_plain_worker_class(values[name])
-        if support.status is Status.WARNS and values[name] and values[name] != "/" and not is_plain:
+        if support.status is SupportStatus.WARNS and values[name] and values[name] != "/" and not is_plain:
             config.warn(name, support)
     for protocol in (values["--protocol"] or "").split(","):
         _check_protocol(protocol.removesuffix("://"))

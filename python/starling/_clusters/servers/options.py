@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from starling._clusters.deploy.remote_clusters import refuse_certificates
 from starling._settings import config, keywords, table
-from starling._settings.support import Status, Support, no_effect, warns
+from starling._settings.support import Support, SupportStatus, no_effect, warns
 
 _COMMON: Final = {
     **dict.fromkeys(
@@ -60,7 +60,7 @@ def _check(
     refuse_certificates(arguments.get("security"))
     for name, value in arguments.items():
         is_harmless = name == "security" or (name == "protocol" and str(value).partition(":")[0] in _HARMLESS_PROTOCOLS)
-        if name in known and known[name].status is Status.WARNS and value and not is_harmless:
+        if name in known and known[name].status is SupportStatus.WARNS and value and not is_harmless:
             config.warn(f"The argument {name}", known[name])
     return {name: value for name, value in arguments.items() if name not in known}
 

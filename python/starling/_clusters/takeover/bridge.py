@@ -1,8 +1,8 @@
 """The bridge: a subprocess of the client that speaks to Dask's scheduler, and tunnels the companion's connections.
 
 A thread could not do this: a program that holds the GIL would stop the heartbeats, and so lose its place in the
-cluster. Standard input is a socket to the client. The bridge reads its :class:`Settings` there, writes the takeover's
-state as lines of JSON, and leaves the takeover when the socket closes.
+cluster. Standard input is a socket to the client. The bridge reads its :class:`BridgeSettings` there, writes the
+takeover's state as lines of JSON, and leaves the takeover when the socket closes.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from starling._clusters.takeover.agents.comms import (
 )
 from starling._clusters.takeover.agents.loader import Loaded
 from starling._clusters.takeover.registration import stay_registered
-from starling._clusters.takeover.target import Settings
+from starling._clusters.takeover.target import BridgeSettings
 
 _RETRY_SECONDS: Final = 0.5
 _RETRY_SECONDS_AFTER_FAILURE: Final = 5.0
@@ -46,7 +46,7 @@ _DRAIN_SECONDS: Final = 75.0
 _LEAVE_SECONDS: Final = 30.0
 
 
-def main(settings: Settings) -> None:
+def main(settings: BridgeSettings) -> None:
     # Dask logs each failed attempt to connect.
     logging.getLogger("distributed").setLevel(logging.ERROR)
     dask.config.update(dask.config.config, {"distributed": {"comm": settings.comm_config}})
@@ -54,7 +54,7 @@ def main(settings: Settings) -> None:
 
 
 class _Bridge:
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: BridgeSettings) -> None:
         self._settings, self._secret = settings, settings.secret
         self._has_answered = settings.secret is not None
         """True once Dask's scheduler has answered. From then on, a lost connection is made again."""
@@ -205,7 +205,7 @@ class _Bridge:
             self._is_connected = False
 
 
-def _route_of(settings: Settings) -> Route:
+def _route_of(settings: BridgeSettings) -> Route:
     if settings.backend_module:
         importlib.import_module(settings.backend_module)
     security = pickle.loads(settings.security)

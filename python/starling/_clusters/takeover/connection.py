@@ -21,7 +21,7 @@ from starling import errors
 from starling._clusters.deploy.companion import Companion, find_binary
 from starling._clusters.deploy.shared_imports import SharedImports
 from starling._clusters.takeover.status import TakeoverStatus
-from starling._clusters.takeover.target import Settings, Target, is_closed
+from starling._clusters.takeover.target import BridgeSettings, CandidateScheduler, is_closed
 from starling._core import addresses, dataset_names
 from starling._core.background_warnings import show_warning
 from starling._core.session import Session
@@ -63,7 +63,7 @@ class Takeover:
     `timeout` bounds each step without progress, and not the transfer of the program.
     """
 
-    def __init__(self, target: Target, name: str | None, timeout: float | None) -> None:
+    def __init__(self, target: CandidateScheduler, name: str | None, timeout: float | None) -> None:
         self.target = target
         self.companion: Companion | None = None
         self.ends_with_cluster = False
@@ -77,7 +77,7 @@ class Takeover:
         # This process owns the listeners, so that a new bridge has the same ports.
         self._listeners = {service: socket.create_server(("127.0.0.1", 0)) for service in ("scheduler", "dashboard")}
         program = find_binary()
-        self._settings = Settings(
+        self._settings = BridgeSettings(
             id=uuid.uuid4().hex,
             timeout=min(timeout or _CONNECT_SECONDS_MAX, _CONNECT_SECONDS_MAX),
             lease=LEASE_SECONDS,

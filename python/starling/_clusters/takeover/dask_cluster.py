@@ -6,11 +6,13 @@ import urllib.parse
 from typing import Any
 
 from starling._clusters.takeover.connection import NotDaskError, Takeover
-from starling._clusters.takeover.target import Target
+from starling._clusters.takeover.target import CandidateScheduler
 from starling._diagnostics import dashboard
 
 
-def take_over(target: Target, name: str | None, timeout: float | None, names_secret: bool) -> DaskCluster | None:
+def take_over(
+    target: CandidateScheduler, name: str | None, timeout: float | None, names_secret: bool
+) -> DaskCluster | None:
     """Takes the target over if Dask's scheduler answers there. `None` if the address may be Starling's instead."""
     if names_secret:
         if target.may_be_starling:

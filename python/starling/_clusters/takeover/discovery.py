@@ -11,7 +11,7 @@ import time
 import types
 from typing import Final
 
-from starling._clusters.takeover.target import Target, has_distributed
+from starling._clusters.takeover.target import CandidateScheduler, has_distributed
 from starling._core import addresses
 from starling._core.durations import deadline
 from starling._settings.security import has_certificates
@@ -28,7 +28,7 @@ _FILE_POLL_SECONDS: Final = 0.1
 
 def find_target(
     address: str | None, scheduler_file: str | os.PathLike[str] | None, security: object, has_tried_starling: bool
-) -> Target | None:
+) -> CandidateScheduler | None:
     """The scheduler of Dask at the address, or in the file. `None` if a node of Starling may be there instead."""
     if not _may_take_over() or addresses.is_ticket(address):
         return None
@@ -45,7 +45,7 @@ def find_target(
         is_dask = scheme != "inproc" and (scheme != "tls" or has_tried_starling)
     if not is_dask:
         return None
-    target = Target.of(types.SimpleNamespace(scheduler_address=address), security)
+    target = CandidateScheduler.of(types.SimpleNamespace(scheduler_address=address), security)
     return target and target._replace(cluster=None)
 
 

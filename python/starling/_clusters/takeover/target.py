@@ -12,7 +12,7 @@ from starling._clusters.deploy.shared_imports import SharedImports
 from starling._settings.security import Security, has_certificates
 
 
-class Settings(NamedTuple):
+class BridgeSettings(NamedTuple):
     """What the bridge needs."""
 
     id: str
@@ -49,7 +49,7 @@ def has_distributed() -> bool:
     return importlib.machinery.PathFinder.find_spec("distributed") is not None
 
 
-class Target(NamedTuple):
+class CandidateScheduler(NamedTuple):
     """A scheduler that may be Dask's."""
 
     address: str
@@ -60,9 +60,9 @@ class Target(NamedTuple):
     """Dask's client, if that was given."""
 
     @classmethod
-    def of(cls, given: object, security: object) -> Target | None:
+    def of(cls, given: object, security: object) -> CandidateScheduler | None:
         """The target behind the first argument of `Client`. `None` if that cannot be a Dask cluster."""
-        if isinstance(known := getattr(given, "__dict__", {}).get("_target"), Target):
+        if isinstance(known := getattr(given, "__dict__", {}).get("_target"), CandidateScheduler):
             return known
         kinds = type(given).__mro__
         if isinstance(given, (str, type, type(None))) or any(
@@ -108,7 +108,7 @@ class Target(NamedTuple):
         return self.dask_client is None and self.address.rpartition("://")[0] in ("", "tcp")
 
     def connection_settings(self) -> dict[str, Any]:
-        """The fields of :class:`Settings` with which another process connects as this one would."""
+        """The fields of :class:`BridgeSettings` with which another process connects as this one would."""
         backends = getattr(sys.modules.get("distributed.comm.registry"), "backends", {})
         backend = backends.get(self.address.rpartition("://")[0])
         config = sys.modules.get("dask.config")

@@ -9,7 +9,7 @@ from typing import Protocol
 from starling._computations.screens.jupyter import JupyterBar
 from starling._computations.screens.marimo import MarimoCell
 from starling._computations.screens.terminal import Terminal, is_terminal
-from starling._computations.text import Progress, Summary
+from starling._computations.text import ComputationSummary, Progress
 
 
 class Screen(Protocol):
@@ -20,7 +20,7 @@ class Screen(Protocol):
     def release(self) -> None:
         """Undoes what must not outlast the call, in case :meth:`finish` does not follow."""
 
-    def finish(self, summary: Summary | None, advice: str | None) -> None:
+    def finish(self, summary: ComputationSummary | None, advice: str | None) -> None:
         """Replaces the bar by these lines, or erases it."""
 
 

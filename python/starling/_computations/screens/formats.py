@@ -5,7 +5,7 @@ from __future__ import annotations
 import html
 from typing import Final
 
-from starling._computations.text import Progress, Summary
+from starling._computations.text import ComputationSummary, Progress
 
 _MARKS: Final = 20
 _LINE: Final = (
@@ -22,7 +22,7 @@ def plain_bar(progress: Progress) -> str:
     return f"[{'#' * int(_MARKS * progress.fraction):{_MARKS}}] {progress.text}"
 
 
-def plain_lines(summary: Summary | None, advice: str | None) -> list[str]:
+def plain_lines(summary: ComputationSummary | None, advice: str | None) -> list[str]:
     lines = [] if summary is None else [summary.describe()]
     return lines if advice is None else [*lines, advice]
 
@@ -32,6 +32,6 @@ def html_bar(progress: Progress) -> str:
     return _LINE.format(f"<progress{value}></progress> {html.escape(progress.text, quote=False)}")
 
 
-def html_lines(summary: Summary | None, advice: str | None) -> str:
+def html_lines(summary: ComputationSummary | None, advice: str | None) -> str:
     line = "" if summary is None else _LINE.format(html.escape(summary.describe(), quote=False))
     return line + ("" if advice is None else _ADVICE.format(html.escape(advice, quote=False)))

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from starling._computations.screens.formats import html_bar, html_lines, plain_bar, plain_lines
 from starling._computations.screens.other_bars import open_tqdm_bars
-from starling._computations.text import Progress, Summary
+from starling._computations.text import ComputationSummary, Progress
 
 _MOVE_SECONDS_MIN: Final = 2.0
 _MOVE_DIVISOR: Final = 10
@@ -40,7 +40,7 @@ class _Display:
     is_buried: bool = False
     """True if the kernel has sent anything else since it was created."""
     has_bar: bool = False
-    summary: Summary | None = None
+    summary: ComputationSummary | None = None
     advice: str | None = None
 
 
@@ -69,7 +69,7 @@ class JupyterBar:
     def release(self) -> None:
         """A cell needs nothing undone."""
 
-    def finish(self, summary: Summary | None, advice: str | None) -> None:
+    def finish(self, summary: ComputationSummary | None, advice: str | None) -> None:
         if (summary is None and advice is None) or self._has_other_bar():
             return self._leave_display()
         display = self._find_display(move_after=0)

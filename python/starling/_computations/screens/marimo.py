@@ -7,7 +7,7 @@ import sys
 from typing import Any, Final
 
 from starling._computations.screens.formats import html_bar, html_lines
-from starling._computations.text import Progress, Summary
+from starling._computations.text import ComputationSummary, Progress
 
 _MARIMO_OUTPUTS_MAX: Final = 1000
 
@@ -25,7 +25,7 @@ class MarimoCell:
     def release(self) -> None:
         """A cell needs nothing undone."""
 
-    def finish(self, summary: Summary | None, advice: str | None) -> None:
+    def finish(self, summary: ComputationSummary | None, advice: str | None) -> None:
         self._show(html_lines(summary, advice))
 
     def _show(self, markup: str) -> None:

@@ -22,7 +22,7 @@ from typing import Final, TextIO
 from starling._computations.screens.cursor import find_column
 from starling._computations.screens.formats import plain_bar, plain_lines
 from starling._computations.screens.other_bars import open_tqdm_bars
-from starling._computations.text import Progress, Summary
+from starling._computations.text import ComputationSummary, Progress
 
 _MARKS_COLUMNS_MIN: Final = 70
 """A narrower terminal has room only for the words."""
@@ -85,7 +85,7 @@ class Terminal:
         with guard:
             guard.kill()
 
-    def finish(self, summary: Summary | None, advice: str | None) -> None:
+    def finish(self, summary: ComputationSummary | None, advice: str | None) -> None:
         self.release()
         lines = plain_lines(summary, advice)
         if not lines or not self._is_free() or find_column(self._stream) not in (1, None):

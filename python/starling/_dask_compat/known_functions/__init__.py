@@ -9,13 +9,13 @@ This package imports neither Dask nor NumPy.
 from starling._dask_compat.known_functions import computing_functions, file_functions, operators
 from starling._dask_compat.known_functions.record import (
     Access,
+    CallRole,
     Check,
     Example,
     KnownFunction,
-    Role,
+    ReaderSource,
     Rounding,
     Rule,
-    Source,
     Waiting,
     Writing,
 )
@@ -35,13 +35,13 @@ from starling._dask_compat.known_functions.wrappers import unwrap
 __all__ = [
     "UFUNC",
     "Access",
+    "CallRole",
     "Check",
     "Example",
     "KnownFunction",
-    "Role",
+    "ReaderSource",
     "Rounding",
     "Rule",
-    "Source",
     "Waiting",
     "Writing",
     "add_rule",

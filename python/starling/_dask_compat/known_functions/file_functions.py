@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from starling._dask_compat import remote_access
-from starling._dask_compat.known_functions.record import Access, KnownFunction, Role, Source, Waiting, Writing
+from starling._dask_compat.known_functions.record import Access, CallRole, KnownFunction, ReaderSource, Waiting, Writing
 from starling._dask_compat.known_functions.registry import register
 from starling._dask_compat.remote_access import RemoteFunction
 
@@ -26,14 +26,14 @@ def _block_reader(name: str) -> KnownFunction:
         modules=(_ARRAYS,),
         changes_arguments=False,
         access=Access.READS,
-        source=Source.ARRAY,
+        source=ReaderSource.ARRAY,
         waiting=Waiting.FOR_STORE,
         store_call=GET_BLOCK,
-        role=Role.READS_BLOCK,
+        role=CallRole.READS_BLOCK,
     )
 
 
-def _reader(name: str, source: Source, store_call: RemoteFunction | None = None) -> KnownFunction:
+def _reader(name: str, source: ReaderSource, store_call: RemoteFunction | None = None) -> KnownFunction:
     waiting = Waiting.NEVER if store_call is None else Waiting.FOR_STORE
     return KnownFunction(name, access=Access.READS, source=source, waiting=waiting, store_call=store_call)
 
@@ -47,28 +47,30 @@ def _writer(
     )
 
 
-READ_JSON: Final = KnownFunction("dask:read_json_file", access=Access.READS, source=Source.OPEN_FILE, feeds_parser=True)
+READ_JSON: Final = KnownFunction(
+    "dask:read_json_file", access=Access.READS, source=ReaderSource.OPEN_FILE, feeds_parser=True
+)
 READERS: Final = register(
     _block_reader("dask:getter"),
     _block_reader("dask:getter_inline"),
     _block_reader("dask:getter_nofancy"),
-    _reader("dask:file_to_blocks", Source.OPEN_FILE),
+    _reader("dask:file_to_blocks", ReaderSource.OPEN_FILE),
     _reader(
         "dask:read_block_from_file",
-        Source.OPEN_FILE,
+        ReaderSource.OPEN_FILE,
         RemoteFunction("dask.bytes.core", "read_block_from_file", remote_access.describe_read_bytes),
     ),
     READ_JSON,
     KnownFunction(
         "dask:ParquetFunctionWrapper",
         access=Access.READS,
-        source=Source.PARQUET_PARTS,
+        source=ReaderSource.PARQUET_PARTS,
         waiting=Waiting.WITH_DASKS_ENGINE,
         store_call=RemoteFunction(_PARQUET, "ArrowDatasetEngine._read_table", remote_access.describe_read_parquet),
     ),
-    _reader("dask:ORCFunctionWrapper", Source.ORC_PARTS),
-    _reader("dask:FusedParquetIO._load_multiple_files", Source.ARROW_FRAGMENTS, _GET_FRAGMENT),
-    _reader("dask:ReadParquetPyarrowFS._fragment_to_table", Source.ARROW_FRAGMENTS, _GET_FRAGMENT),
+    _reader("dask:ORCFunctionWrapper", ReaderSource.ORC_PARTS),
+    _reader("dask:FusedParquetIO._load_multiple_files", ReaderSource.ARROW_FRAGMENTS, _GET_FRAGMENT),
+    _reader("dask:ReadParquetPyarrowFS._fragment_to_table", ReaderSource.ARROW_FRAGMENTS, _GET_FRAGMENT),
 )
 
 PARSE_CSV: Final = KnownFunction("dask:_read_csv", feeds_parser=True)

@@ -53,7 +53,7 @@ class Waiting(enum.Enum):
     """It runs the steps of a task, and decides for each of their functions."""
 
 
-class Source(enum.Enum):
+class ReaderSource(enum.Enum):
     """Where a reader has what it reads from."""
 
     ARRAY = enum.auto()
@@ -68,7 +68,7 @@ class Source(enum.Enum):
     """Its arguments have fragments of an Arrow dataset."""
 
 
-class Role(enum.Enum):
+class CallRole(enum.Enum):
     """What fusion expects of a call: its cost, the size of its result, and whether tasks may share it."""
 
     OTHER = enum.auto()
@@ -102,7 +102,7 @@ class KnownFunction:
     positional_max: int | None = None
     """A further positional argument may be an output."""
     access: Access = Access.NONE
-    source: Source | None = None
+    source: ReaderSource | None = None
     """Set for all and only readers."""
     writing: Writing = Writing.NEW_FILE
     """Only for a writer."""
@@ -113,7 +113,7 @@ class KnownFunction:
     """The function, itself or one that it calls, around which a worker gives up the task's slot."""
     feeds_parser: bool = False
     """True if it takes a function such as `pandas.read_csv`, and gives it bytes or an open file, never a path."""
-    role: Role = Role.OTHER
+    role: CallRole = CallRole.OTHER
     rule: Rule | None = None
 
     @property

@@ -28,7 +28,7 @@ from starling._frames.translate.categories import CategoryColumn
 from starling._frames.translate.column import Column
 from starling._frames.translate.failures import has_many_values, has_mismatch
 from starling._frames.translate.frame import Shuffle
-from starling._frames.translate.python_steps import KEY_KINDS, Evaluation, Step
+from starling._frames.translate.python_steps import KEY_KINDS, Evaluation, PythonStep
 from starling._frames.translate.rules.aggregates import GROUPINGS, picks_rows
 from starling._frames.translate.rules.csv import CsvTable, require_csv
 from starling._frames.translate.rules.parquet_tasks import ParquetTasks
@@ -299,7 +299,7 @@ def _check_grouping_of_categories(grouping: Expr, fragment: Fragment, translate:
             require(not is_cheap, _HANDOVER)
 
 
-def _may_be_lookup(step: Step) -> bool:
+def _may_be_lookup(step: PythonStep) -> bool:
     has_keys = all(value.kind in KEY_KINDS for value in step.operands if isinstance(value, Column))
     return has_keys and not has_many_values(step.expr._name)
 

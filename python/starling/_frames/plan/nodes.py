@@ -12,7 +12,7 @@ from starling._frames.expressions import Expr, operation_of, optimize_logical, p
 from starling._frames.plan.costs import HEAVY_OPERATIONS, CostModel
 from starling._frames.plan.fragment import Fragment
 from starling._frames.tasks.file_inspection import FileInspector
-from starling._frames.translate.python_steps import Evaluation, Findings, Step
+from starling._frames.translate.python_steps import Evaluation, Findings, PythonStep
 from starling._frames.translate.rules.persisted import persisted_futures
 from starling._frames.translate.rules.python_calls import MAY_CALL_USERS
 from starling._frames.translate.translator import RULES, PythonTable, Translator
@@ -111,7 +111,7 @@ class Plan:
         return {name: table for fragment in self.fragments.values() for name, table in fragment.python_tables.items()}
 
     @property
-    def python_steps(self) -> list[Step]:
+    def python_steps(self) -> list[PythonStep]:
         """The steps that pandas computes within the queries."""
         names = {name for fragment in self.fragments.values() for name in fragment.names}
         return self.translator.python_steps.steps_for(names)

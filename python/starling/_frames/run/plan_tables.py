@@ -1,6 +1,6 @@
 """Provides the tables that the queries of a plan read.
 
-The engine reads a `FileTable` itself. The partitions of a `TaskTable` or a `PythonTable` come from Python tasks, which
+The engine reads a `FileTable` itself. The partitions of a `TaskSource` or a `PythonTable` come from Python tasks, which
 are submitted here, unless an earlier plan of the same computation has left them.
 """
 
@@ -22,7 +22,7 @@ from starling._frames.run.loop import run_loop
 from starling._frames.run.source_checks import SourcePartitions, check_dtypes
 from starling._frames.translate.rules.persisted import PersistedTable
 from starling._frames.translate.sql import Statement
-from starling._frames.translate.translator import FileTable, TaskTable
+from starling._frames.translate.translator import FileTable, TaskSource
 from starling._sql.arrow_exchange import Partitions, TemporaryTable
 
 if TYPE_CHECKING:
@@ -57,11 +57,11 @@ class PlanTables:
         return {name: table for name, table in self.by_name.items() if name in used_names}
 
     def submit_task_tables(self, used_names: set[str]) -> None:
-        """Submits the tasks that read the used fields of each `TaskTable`."""
+        """Submits the tasks that read the used fields of each `TaskSource`."""
         translator = self._plan.translator
         has_checks = not used_names.isdisjoint([*translator.unmatched_checks, *translator.category_checks])
         for name, table in translator.tables.items():
-            if name not in used_names or not isinstance(table, TaskTable):
+            if name not in used_names or not isinstance(table, TaskSource):
                 continue
             fields = [field for field in table.fields if field.name in used_names]
             if self._reuse_partitions(name, fields):
@@ -72,7 +72,7 @@ class PlanTables:
                 fields.append(position)
             self.by_name[name] = self._submit_reads(table, fields)
 
-    def _submit_reads(self, table: TaskTable, fields: list[Field]) -> SourcePartitions:
+    def _submit_reads(self, table: TaskSource, fields: list[Field]) -> SourcePartitions:
         if isinstance(table, PersistedTable) and (copy := find_copy(self._client, table, fields)):
             return SourcePartitions(copy.futures, copy.fields)
         layer = f"read_arrow-{uuid.uuid4().hex}"

@@ -29,7 +29,7 @@ _FLOAT_FUNCTIONS: Final = {
 }
 
 
-class Scope(enum.Enum):
+class AggregationScope(enum.Enum):
     """How Dask's tasks aggregate."""
 
     COLUMN = enum.auto()
@@ -40,7 +40,7 @@ class Scope(enum.Enum):
     """One call of pandas has all rows of a group."""
 
 
-def aggregate(name: str, scope: Scope, column: Column) -> Column:
+def aggregate(name: str, scope: AggregationScope, column: Column) -> Column:
     """An aggregate that does not depend on the order of the rows."""
     reason = f"{name} of {column.dtype}"
     if name in ("count", "size", "nunique"):
@@ -49,12 +49,14 @@ def aggregate(name: str, scope: Scope, column: Column) -> Column:
         require(column.kind is Kind.BOOLEAN and is_numpy(column.dtype), reason)
         text = f"(bool_or({column.sql}) IS TRUE)" if name == "any" else f"(bool_and({column.sql}) IS NOT FALSE)"
         return Column(text, column.dtype, may_be_null=False)
-    if scope is Scope.COLUMN and not is_numpy(column.dtype):
+    if scope is AggregationScope.COLUMN and not is_numpy(column.dtype):
         require(column.kind in SUMMABLE, reason)
         column = _as_numpy(column)
     if name in ("min", "max"):
         require(column.kind is not Kind.CATEGORY, reason)
-        return Column(f"{name}({column.without_nan})", column.dtype, column.may_be_missing or scope is Scope.COLUMN)
+        return Column(
+            f"{name}({column.without_nan})", column.dtype, column.may_be_missing or scope is AggregationScope.COLUMN
+        )
     require(column.kind in SUMMABLE and name in _FLOAT_FUNCTIONS, reason)
     if name == "sum" and column.kind is not Kind.FLOAT:
         return _integer_sum(scope, column)
@@ -68,9 +70,9 @@ def _as_numpy(column: Column) -> Column:
     return replace(column, dtype=column.dtype.numpy_dtype)
 
 
-def _count(name: str, scope: Scope, column: Column) -> Column:
+def _count(name: str, scope: AggregationScope, column: Column) -> Column:
     # In a groupby, pandas returns nullable integer counts for some extension dtypes.
-    dtype = INT64 if scope is Scope.COLUMN or is_numpy(column.dtype) else _grouped_dtype(name, column)
+    dtype = INT64 if scope is AggregationScope.COLUMN or is_numpy(column.dtype) else _grouped_dtype(name, column)
     # Integers from Python may contain nulls despite their meta, so count the column and not `*`.
     counted = column.null_test_sql if name == "count" else "*"
     if name == "nunique":
@@ -82,11 +84,11 @@ def _grouped_dtype(name: str, column: Column) -> Dtype:
     return dtype_in_pandas(lambda series: series.groupby([0]).agg(name), column)
 
 
-def _integer_sum(scope: Scope, column: Column) -> Column:
+def _integer_sum(scope: AggregationScope, column: Column) -> Column:
     """Where pandas would wrap around, or widen 32 bits, the query fails and Python takes over."""
     wide = np.dtype("uint64") if column.kind is Kind.UNSIGNED else INT64
     total = Column(f"coalesce(sum({cast(column, wide).sql}), {cast_to('0', wide)})", wide, may_be_null=False)
-    if scope is Scope.COLUMN or (column.kind is Kind.BOOLEAN and is_numpy(column.dtype)):
+    if scope is AggregationScope.COLUMN or (column.kind is Kind.BOOLEAN and is_numpy(column.dtype)):
         return total
     if may_widen_sum(column.dtype):
         return replace(total, dtype=wide if is_numpy(column.dtype) else pd.array(np.zeros(0, wide)).dtype)
@@ -101,10 +103,10 @@ def may_widen_sum(dtype: Dtype) -> bool:
     return dtype.kind in "iu" and dtype.itemsize < 4 and not is_arrow(dtype)
 
 
-def _float_aggregate(name: str, scope: Scope, column: Column) -> Column:
+def _float_aggregate(name: str, scope: AggregationScope, column: Column) -> Column:
     text = f"{_FLOAT_FUNCTIONS[name]}({cast(column, FLOAT64).without_nan})"
     is_wide_integer = column.kind is Kind.INTEGER and column.dtype.itemsize == 8
-    if name == "mean" and is_wide_integer and scope is not Scope.WHOLE_GROUPS:
+    if name == "mean" and is_wide_integer and scope is not AggregationScope.WHOLE_GROUPS:
         # Dask's partial sums of integers are exact, unlike pandas' mean. Doubles lose small terms if large ones cancel.
         # The engine names an aggregate without its casts, and refuses a name that the plain sum has too.
         total = f"sum(arrow_cast({column.sql}, 'Decimal128(20, 0)'))"
@@ -116,7 +118,7 @@ def _float_aggregate(name: str, scope: Scope, column: Column) -> Column:
         require(is_nullable_float(dtype), f"{name} of {column.dtype}")
         return replace(result, dtype=dtype)
     # Dask divides sums by counts, which gives float64.
-    keeps_width = column.kind is Kind.FLOAT and (scope is Scope.WHOLE_GROUPS or name in ("sum", "median"))
+    keeps_width = column.kind is Kind.FLOAT and (scope is AggregationScope.WHOLE_GROUPS or name in ("sum", "median"))
     return cast(result, column.dtype) if keeps_width else result
 
 

@@ -54,7 +54,7 @@ class PartitionLayout(NamedTuple):
 
 
 @dataclass(frozen=True, eq=False)
-class Step:
+class PythonStep:
     """A call of pandas or of a user's function that computes one column, or a frame that other steps take apart."""
 
     expr: Expr
@@ -116,7 +116,7 @@ class Findings:
     without unmatched rows, sums that fit their narrow dtype, timestamps that have NaT, and parts of times that are
     floats in only some partitions."""
     dtypes: dict[tuple[str, int], Dtype] = field(default_factory=dict)
-    """The real dtype of each step whose example had another one, by `Step.key`."""
+    """The real dtype of each step whose example had another one, by `PythonStep.key`."""
     sources: dict[str, Any] = field(default_factory=dict)
     """What `source_checks` has found out: categories, the partitions that have rows, and dtypes that `meta` lacks."""
     partitions: dict[Any, Any] = field(default_factory=dict)
@@ -143,16 +143,16 @@ class PythonSteps:
     def __init__(self, ctes: CteBuilder, results: Findings) -> None:
         self._ctes = ctes
         self.results = results
-        self.steps: dict[str, Step] = {}
+        self.steps: dict[str, PythonStep] = {}
         self.stages: dict[str, Stage] = {}
         """The stage of each step."""
         self.operand_names: dict[str, list[str]] = {}
         """For each step, its operands as names of inputs or of other steps."""
-        self.needs_lookup: set[Step] = set()
+        self.needs_lookup: set[PythonStep] = set()
         """The steps that make the query slower than Python tasks, unless a `CASE` replaces their stage."""
         self._name_by_column: dict[Column, str] = {}
 
-    def add(self, frame: Frame, step: Step, has_layout: bool) -> Value:
+    def add(self, frame: Frame, step: PythonStep, has_layout: bool) -> Value:
         """Adds a step on the frame's rows. Returns its column, which is also valid for any subset of those rows.
 
         `has_layout` is False while Dask's optimizer may still change the frame's partitions.
@@ -189,7 +189,7 @@ class PythonSteps:
         example_dtype = step.example.dtype if step.example.ndim == 1 else None
         return self.results.dtypes.get(step.key, example_dtype)
 
-    def producer(self, frame: Frame, value: Value) -> Step | None:
+    def producer(self, frame: Frame, value: Value) -> PythonStep | None:
         """The step whose result this value is, if that step runs on exactly the frame's rows."""
         name = self._producer_name(value)
         if name is None or not self.stages[name].has_rows_of(frame):
@@ -205,7 +205,7 @@ class PythonSteps:
                 needed.update(self.operand_names[name])
         return [name for name in self.steps if name in needed]
 
-    def steps_for(self, names: Collection[str], *evaluations: Evaluation) -> list[Step]:
+    def steps_for(self, names: Collection[str], *evaluations: Evaluation) -> list[PythonStep]:
         """The steps of :meth:`needed_for`. If any evaluations are given, only the steps that have one of them."""
         steps = [self.steps[name] for name in self.needed_for(names)]
         if not evaluations:
@@ -236,7 +236,7 @@ class PythonSteps:
         needed_inputs[name] = sql
         return name
 
-    def _choose_stage(self, frame: Frame, step: Step, layout: PartitionLayout | None) -> Stage:
+    def _choose_stage(self, frame: Frame, step: PythonStep, layout: PartitionLayout | None) -> Stage:
         """Returns the last stage on the frame's rows if the step can join it, and otherwise a new one."""
         stage = self._find_last_stage(frame)
         if stage is not None and self._can_join(stage, step, layout):
@@ -252,7 +252,7 @@ class PythonSteps:
                 return stage
         return None
 
-    def _can_join(self, stage: Stage, step: Step, layout: PartitionLayout | None) -> bool:
+    def _can_join(self, stage: Stage, step: PythonStep, layout: PartitionLayout | None) -> bool:
         """True if the layouts agree, and each operand is a result of the stage or can be computed before it."""
         if layout is not None and stage.layout not in (None, layout):
             return False

@@ -89,7 +89,7 @@ class PythonTable:
 
 
 @dataclass(frozen=True)
-class TaskTable:
+class TaskSource:
     """A source that Python tasks read into Arrow, one for each of Dask's partitions, and only the needed columns."""
 
     fields: list[Field]
@@ -121,7 +121,7 @@ class Translator:
         self.ctes = CteBuilder()
         self.python_steps = PythonSteps(self.ctes, findings)
         self.repetition = RepetitionLimit()
-        self.tables: dict[str, FileTable | PythonTable | TaskTable] = {}
+        self.tables: dict[str, FileTable | PythonTable | TaskSource] = {}
         self.unmatched_checks: dict[str, tuple[str, str]] = {}
         """For each outer join side assumed to have unmatched rows: its id, and a `SELECT` that returns one. Likewise
         for times that are assumed to have no NaT, with a `SELECT` that returns a row if that holds."""
@@ -266,7 +266,7 @@ class Translator:
         ]
         return [*columns, *levels, Field(name("col"), "position", None, INT64)]
 
-    def scan_fields(self, expr: Expr, table: PythonTable | TaskTable) -> Frame:
+    def scan_fields(self, expr: Expr, table: PythonTable | TaskSource) -> Frame:
         """:meth:`scan` for a table whose fields are from :meth:`fields_of`."""
         position = table.fields[-1]
         return self.scan(
@@ -281,7 +281,7 @@ class Translator:
     def scan(
         self,
         expr: Expr,
-        table: FileTable | PythonTable | TaskTable,
+        table: FileTable | PythonTable | TaskSource,
         columns: Sequence[Value],
         index: Sequence[Value],
         position: Value,

@@ -12,7 +12,7 @@ from starling._frames.expressions import Expr
 from starling._frames.translate.column import require_column
 from starling._frames.translate.hash_check import check_hash
 from starling._frames.translate.sql import Statement, names_in
-from starling._frames.translate.translator import FileTable, PythonTable, TaskTable, Translator
+from starling._frames.translate.translator import FileTable, PythonTable, TaskSource, Translator
 from starling._frames.write.file_columns import require_fixed_dtypes, select_file_columns
 from starling._frames.write.writing import WriteTarget, temporary_folder, write_target
 from starling._sql.arrow_exchange import JoinInput, Partitions, TemporaryTable, write_join
@@ -33,7 +33,7 @@ class JoinWritePlan:
     """The query for the rows of any set of partitions. Its last column is each row's partition."""
     inputs: dict[str, JoinInput]
     """The sides of the join, by the names under which `statement` reads them."""
-    tables: dict[str, FileTable | TaskTable | PythonTable]
+    tables: dict[str, FileTable | TaskSource | PythonTable]
     """The sources that the queries read."""
     used_names: set[str]
     """The generated names in all queries."""

@@ -14,7 +14,7 @@ from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from starling._dask_compat import file_copies
-from starling._dask_compat.known_functions import Source, file_functions
+from starling._dask_compat.known_functions import ReaderSource, file_functions
 from starling._resume.dask_io import zarr_layout
 from starling._resume.dask_io.location import Location, NoStampError, Stamp, submission, visible_name
 from starling._resume.fingerprints.rules import COMPUTED, BoundCall, FileAccess, NotResumableError
@@ -284,10 +284,10 @@ def _describe_zarr_array(job: JournalRun, array: Any) -> Any:
     return source.identity, array.shape, dict(array.attrs), _stamp_all_chunks(job, source)
 
 
-_BY_SOURCE: Final[dict[Source | None, Callable[[JournalRun, BoundCall], FileAccess | None]]] = {
-    Source.ARRAY: _read_block,
-    Source.OPEN_FILE: _read_open_file,
-    Source.PARQUET_PARTS: _read_parquet,
+_BY_SOURCE: Final[dict[ReaderSource | None, Callable[[JournalRun, BoundCall], FileAccess | None]]] = {
+    ReaderSource.ARRAY: _read_block,
+    ReaderSource.OPEN_FILE: _read_open_file,
+    ReaderSource.PARQUET_PARTS: _read_parquet,
 }
 CALL_RULES: Final = {
     **{reader.name: _BY_SOURCE[reader.source] for reader in file_functions.READERS if reader.source in _BY_SOURCE},

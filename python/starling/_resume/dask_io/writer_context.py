@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from starling._resume.dask_io.location import Location
 from starling._resume.dask_io.omitted_calls import IS_LAZY
 from starling._resume.dask_io.targets import WriteTarget
-from starling._resume.fingerprints.hashing import Facts, Hasher
+from starling._resume.fingerprints.hashing import HashedFacts, Hasher
 from starling._resume.journal.records import digest
 from starling._resume.summary import FINISH_ANYWAY
 from starling.errors import ResumeError
@@ -72,7 +72,7 @@ class WriterContext(NamedTuple):
 
     def hash(self, values: Sequence[Any]) -> str | None:
         """Returns a hash of the values, or None if a later run could not recognize them."""
-        facts = Facts()
+        facts = HashedFacts()
         hashed = digest(Hasher(self.job).encode(values, facts))
         return None if facts.obstacle else hashed.hex()
 

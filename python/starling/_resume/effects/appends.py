@@ -21,7 +21,7 @@ class Range(NamedTuple):
     end: int
 
 
-class Piece(NamedTuple):
+class AppendedSpan(NamedTuple):
     """One span of an effect."""
 
     effect: Effect
@@ -52,7 +52,7 @@ class AppendedBytes:
     def _locate(self, file: IO[bytes], effects: Sequence[Effect]) -> None:
         pieces = []
         for effect in effects:
-            pieces += [Piece(effect, span) for span in effect.spans.values() if span.length]
+            pieces += [AppendedSpan(effect, span) for span in effect.spans.values() if span.length]
         pieces.sort(key=lambda piece: piece.span.offset)
         candidates = [piece for piece in pieces if not piece.effect.is_truncated]
         # The offset of a measured span is exact. Any other is a lower bound, since it was taken before the write.
@@ -66,19 +66,19 @@ class AppendedBytes:
         if missing := self._missing(pieces):
             self._judge_missing(file, missing, pieces[0].span.offset)
 
-    def _place(self, piece: Piece, start: int) -> Range:
+    def _place(self, piece: AppendedSpan, start: int) -> Range:
         place = Range(start, min(start + piece.span.length, self.size))
         self.ranges[piece.effect][piece.span.number] = place
         return place
 
-    def _missing(self, pieces: Iterable[Piece]) -> list[Piece]:
+    def _missing(self, pieces: Iterable[AppendedSpan]) -> list[AppendedSpan]:
         return [piece for piece in pieces if piece.span.number not in self.ranges[piece.effect]]
 
-    def _place_in_sequence(self, file: IO[bytes], pieces: Sequence[Piece]) -> None:
+    def _place_in_sequence(self, file: IO[bytes], pieces: Sequence[AppendedSpan]) -> None:
         """Walks through the file. Tasks that recorded the same offset may have written in any order, so at each
         position it tries all the pieces whose offset has been reached."""
         pending = collections.deque(pieces)
-        due: list[Piece] = []
+        due: list[AppendedSpan] = []
         position = 0
         while pending or due:
             if not due:
@@ -102,7 +102,7 @@ class AppendedBytes:
             position = end
         return gaps
 
-    def _place_in_gap(self, file: IO[bytes], piece: Piece) -> None:
+    def _place_in_gap(self, file: IO[bytes], piece: AppendedSpan) -> None:
         """Finds a write that another program's append has displaced, or that the kill has cut short."""
         span = piece.span
         for index, gap in enumerate(self.gaps):
@@ -124,7 +124,7 @@ class AppendedBytes:
             self.gaps[index : index + 1] = [rest for rest in remains if rest.start < rest.end]
             return
 
-    def _judge_missing(self, file: IO[bytes], missing: Sequence[Piece], first_offset: int) -> None:
+    def _judge_missing(self, file: IO[bytes], missing: Sequence[AppendedSpan], first_offset: int) -> None:
         """A piece that was not found is `GONE` if the file is too short for it. It is `ALTERED` if other bytes are in
         its place, or if one of its lines is elsewhere, as after sorting. Repeating the task might then double it."""
         other_lines: set[bytes] = set()
@@ -165,7 +165,7 @@ class AppendedBytes:
         try:
             with open(self.path, "rb") as file:
                 for number, place in self.ranges[effect].items():
-                    if not Piece(effect, effect.spans[number]).is_at(file, place.start):
+                    if not AppendedSpan(effect, effect.spans[number]).is_at(file, place.start):
                         return False
         except OSError:
             return False

@@ -19,7 +19,7 @@ from starling._dask_compat.task_shapes import Shape
 from starling._graph.graph import Key, layer_of
 from starling._resume.fingerprints import identity, rules
 from starling._resume.fingerprints.bytecode import MARSHAL_VERSION
-from starling._resume.fingerprints.hashing import UNKNOWN_INPUT, Facts, Hasher, fingerprint_of
+from starling._resume.fingerprints.hashing import UNKNOWN_INPUT, HashedFacts, Hasher, fingerprint_of
 from starling._resume.fingerprints.identity import Traits
 from starling._resume.journal.records import digest
 
@@ -51,7 +51,7 @@ class _FunctionDescription(NamedTuple):
     """What the simple tasks of one function have in common."""
 
     local_id_prefix: bytes
-    facts: Facts
+    facts: HashedFacts
     may_be_impure: bool
 
 
@@ -267,12 +267,12 @@ class Describer:
 
         if node.kwargs:
             local_id += marshal.dumps(list(node.kwargs), MARSHAL_VERSION)
-        facts: Facts = identity.NO_TRAITS
+        facts: HashedFacts = identity.NO_TRAITS
         has_only_inputs = len(literals) == len(inputs)
         if has_only_inputs or set(map(type, literals)) <= _NUMBERS:
             local_id += marshal.dumps(literals, MARSHAL_VERSION)
         else:
-            facts = Facts()
+            facts = HashedFacts()
             local_id += self.hasher.encode(literals, facts)
 
         is_impure = may_be_impure and _has_impure_key(key)
@@ -288,7 +288,7 @@ class Describer:
         if task_shapes.is_subgraph(node.func) or identity.has_rule(node.func):
             return None
         self._sample(_find_sample_group(key, node))
-        facts = Facts()
+        facts = HashedFacts()
         encoded = self.hasher.encode([node.func], facts)
         return _FunctionDescription(b"S" + digest(encoded), facts, _may_be_impure(node))
 

@@ -75,7 +75,7 @@ UNKNOWN_INPUT: Final = "a task depends on an actor, a query, or a future of anot
 
 
 @dataclasses.dataclass(slots=True, eq=False)
-class Facts:
+class HashedFacts:
     """What hashing has found out about some values, besides their hash."""
 
     paths: dict[str, bool] = dataclasses.field(default_factory=dict)
@@ -87,7 +87,7 @@ class Facts:
     def __bool__(self) -> bool:
         return bool(self.paths or self.obstacle)
 
-    def update(self, other: Facts, are_arguments: bool = True) -> None:
+    def update(self, other: HashedFacts, are_arguments: bool = True) -> None:
         """Adds the facts of other values. `are_arguments` is false if they are variables of a function or class."""
         self.obstacle = self.obstacle or other.obstacle
         if not are_arguments and len(other.paths) > _VARIABLE_FILES_MAX:
@@ -104,9 +104,9 @@ def looks_like_path(text: str) -> bool:
     return text.startswith(_PATH_START) or _EXTENSION.search(text) is not None
 
 
-def fingerprint_of(task: Task, facts: Facts) -> bytes:
+def fingerprint_of(task: Task, facts: HashedFacts) -> bytes:
     """Returns the fingerprint of a future's value, and adds to `facts`. A future without one is an obstacle."""
-    stored: bytes | str | tuple[bytes, Facts] = getattr(task, "fingerprint", UNKNOWN_INPUT)
+    stored: bytes | str | tuple[bytes, HashedFacts] = getattr(task, "fingerprint", UNKNOWN_INPUT)
     if isinstance(stored, bytes):
         if len(stored) == KEY_BYTES:
             return stored
@@ -125,7 +125,7 @@ class _HashedObject:
     value: Any
     """Keeps the object alive, so that its id is not reused."""
     hash: bytes
-    facts: Facts
+    facts: HashedFacts
 
 
 class Hasher:
@@ -151,7 +151,7 @@ class Hasher:
         self.user_function: str | None = None
         """The first such name since the caller has last reset this to `None`."""
 
-    def encode(self, values: Iterable[Any], facts: Facts) -> bytes:
+    def encode(self, values: Iterable[Any], facts: HashedFacts) -> bytes:
         """Returns a few bytes that identify the values, and adds to `facts`.
 
         The encoding determines its own length, so several can be concatenated without ambiguity.
@@ -161,7 +161,7 @@ class Hasher:
             return encoded
         return b"#" + digest(encoded)
 
-    def _tokenize(self, values: Iterable[Any], facts: Facts, depth: int) -> list[Any]:
+    def _tokenize(self, values: Iterable[Any], facts: HashedFacts, depth: int) -> list[Any]:
         """Converts values to what `marshal` encodes alike in each run. Any object but a small literal becomes its hash.
 
         No value has `...` as its token, so a tuple that begins with it cannot be mistaken for a literal tuple.
@@ -203,7 +203,7 @@ class Hasher:
         first_component = text.partition("/")[0]
         return first_component in self._job.local_folders
 
-    def _hash_object(self, value: Any, facts: Facts) -> bytes:
+    def _hash_object(self, value: Any, facts: HashedFacts) -> bytes:
         hashed = self._cache.get(id(value))
         if hashed is None:
             depth = self._depths_in_progress.get(id(value))
@@ -218,7 +218,7 @@ class Hasher:
 
     def _hash_new_object(self, value: Any) -> _HashedObject:
         """Hashes an object that is not in the cache, and adds it there."""
-        facts = Facts()
+        facts = HashedFacts()
         depth = len(self._depths_in_progress)
         self._depths_in_progress[id(value)] = depth
         value_hash = b""
@@ -249,7 +249,7 @@ class Hasher:
 
     # The methods for each type, which `_find_hash_method` chooses.
 
-    def _hash_pickle(self, value: Any, facts: Facts) -> bytes:
+    def _hash_pickle(self, value: Any, facts: HashedFacts) -> bytes:
         """The default for a type that has no method of its own."""
         if type(value) in (list, tuple) and set(map(type, value)) <= NUMBERS:
             return digest(marshal.dumps(value, MARSHAL_VERSION))
@@ -259,7 +259,7 @@ class Hasher:
         _HashingPickler(sink, self, value, facts).dump(value)
         return sha256.digest()[:KEY_BYTES]
 
-    def _hash_buffers(self, value: Any, facts: Facts) -> bytes:
+    def _hash_buffers(self, value: Any, facts: HashedFacts) -> bytes:
         """Hashes bytes, or the pickle and the buffers of an array or a table."""
         pieces = [value] if type(value) is bytes else serialization.dumps_result(value)
         type_name = type(value).__name__.encode()
@@ -271,7 +271,7 @@ class Hasher:
             self._find_paths_in_array(value, facts)
         return sha256.digest()[:KEY_BYTES]
 
-    def _find_paths_in_array(self, items: Iterable[Any], facts: Facts) -> None:
+    def _find_paths_in_array(self, items: Iterable[Any], facts: HashedFacts) -> None:
         """Most arrays and series of strings hold other text. So one of the first items must name an existing file."""
         first_paths = self._select_paths(itertools.islice(items, _PATHS_MAX))
         if any(os.path.isfile(os.path.expanduser(path)) for path in first_paths):
@@ -285,34 +285,34 @@ class Hasher:
                 if self.may_be_path(text):
                     yield text
 
-    def _hash_numpy_string(self, value: Any, facts: Facts) -> bytes:
+    def _hash_numpy_string(self, value: Any, facts: HashedFacts) -> bytes:
         plain_string = str.__str__(value)
         return digest(self.encode((type(value), plain_string), facts))
 
-    def _hash_set(self, value: Any, facts: Facts) -> bytes:
+    def _hash_set(self, value: Any, facts: HashedFacts) -> bytes:
         type_name = type(value).__name__.encode()
         members = sorted(self.encode([member], facts) for member in value)
         return digest(b"".join([type_name, *members]))
 
-    def _hash_path(self, value: Any, facts: Facts) -> bytes:
+    def _hash_path(self, value: Any, facts: HashedFacts) -> bytes:
         facts.paths[str(value)] = True
         return digest(marshal.dumps(("path", type(value).__name__, str(value)), MARSHAL_VERSION))
 
-    def _identify_task(self, task: Task, facts: Facts) -> bytes:
+    def _identify_task(self, task: Task, facts: HashedFacts) -> bytes:
         fingerprint = fingerprint_of(task, facts)
         return self._lineages.get(fingerprint, fingerprint)
 
-    def _hash_future(self, value: Any, facts: Facts) -> bytes:
+    def _hash_future(self, value: Any, facts: HashedFacts) -> bytes:
         return self._identify_task(value._task, facts)
 
-    def _hash_future_list(self, value: Any, facts: Facts) -> bytes:
+    def _hash_future_list(self, value: Any, facts: HashedFacts) -> bytes:
         fingerprints = [self._identify_task(task, facts) for task in value.tasks]
         return digest(b"".join([b"futures", *fingerprints]))
 
-    def _hash_read_only(self, value: Any, facts: Facts) -> bytes:
+    def _hash_read_only(self, value: Any, facts: HashedFacts) -> bytes:
         return digest(self.encode([value.value], facts))
 
-    def _hash_partial(self, value: functools.partial[Any], facts: Facts) -> bytes:
+    def _hash_partial(self, value: functools.partial[Any], facts: HashedFacts) -> bytes:
         keywords = list(value.keywords.items())
         if is_users_module(getattr(value.func, "__module__", None)):
             self._note_user_code(value)
@@ -322,24 +322,24 @@ class Hasher:
             keywords.sort(key=lambda item: item[0])
         return digest(self.encode(("partial", value.func, value.args, *keywords), facts))
 
-    def _hash_method(self, value: types.MethodType, facts: Facts) -> bytes:
+    def _hash_method(self, value: types.MethodType, facts: HashedFacts) -> bytes:
         return digest(self.encode(("method", value.__func__, value.__self__), facts))
 
-    def _hash_cached_function(self, value: Any, facts: Facts) -> bytes:
+    def _hash_cached_function(self, value: Any, facts: HashedFacts) -> bytes:
         """Hashes a wrapper of `lru_cache`. Its pickle has only its name, even if it belongs to the script."""
         if _is_imported(value):
             return self._hash_name(value, facts)
         self._note_user_code(value)
         return digest(self.encode(("cached", value.__wrapped__), facts))
 
-    def _hash_connect(self, value: Connect, facts: Facts) -> bytes:
+    def _hash_connect(self, value: Connect, facts: HashedFacts) -> bytes:
         """Hashes the wrapper of `sqlite3.connect` like the built-in function.
 
         A script has one or the other, depending on when it has imported the name.
         """
         return self._hash_object(value.function, facts)
 
-    def _hash_name(self, value: Any, facts: Facts) -> bytes:
+    def _hash_name(self, value: Any, facts: HashedFacts) -> bytes:
         """Hashes an imported function or class by its name. The manifest covers its code."""
         facts.obstacle = rules.OBSTACLES.get(name_of(value))
         if is_users_module(value.__module__):
@@ -354,7 +354,7 @@ class Hasher:
         if not self._job.may_keep_state and may_keep_state(value):
             self._job.may_keep_state = True
 
-    def _hash_function(self, function: types.FunctionType, facts: Facts) -> bytes:
+    def _hash_function(self, function: types.FunctionType, facts: HashedFacts) -> bytes:
         """A function that is pickled with its code is hashed by that code, and by the values that it refers to."""
         if _is_imported(function):
             return self._hash_name(function, facts)
@@ -363,7 +363,7 @@ class Hasher:
         cells = _read_closure(function)
         global_variables = [(name, namespace[name]) for name in code.global_names if name in namespace]
         state = (function.__defaults__, function.__kwdefaults__, vars(function), *cells, *global_variables)
-        state_facts = Facts()
+        state_facts = HashedFacts()
         encoded_state = self.encode(state, state_facts)
         if function.__module__ in SCRIPT_MODULES or is_users_file(function.__code__.co_filename):
             self._note_user_code(function)
@@ -373,7 +373,7 @@ class Hasher:
         facts.update(state_facts, are_arguments=False)
         return digest(code.hash + encoded_state + function.__name__.encode())
 
-    def _hash_class(self, cls: type, facts: Facts) -> bytes:
+    def _hash_class(self, cls: type, facts: HashedFacts) -> bytes:
         """A class that is pickled with its code is hashed by its name, metaclass, bases and members."""
         if _is_imported(cls):
             return self._hash_name(cls, facts)
@@ -386,7 +386,7 @@ class Hasher:
             self._note_user_code(cls)
         namespace = vars(cls)
         members = [(name, namespace[name]) for name in sorted(namespace) if name not in _CLASS_CACHES]
-        state_facts = Facts()
+        state_facts = HashedFacts()
         encoded_state = self.encode((cls.__qualname__, type(cls), cls.__bases__, *members), state_facts)
         facts.update(state_facts, are_arguments=False)
         return digest(b"class" + encoded_state)
@@ -395,7 +395,7 @@ class Hasher:
 class _HashingPickler(serialization._CustomPickler):
     """Pickles one object into a hash. Each member for which the hasher has a method is replaced by its own hash."""
 
-    def __init__(self, sink: Any, hasher: Hasher, root: Any, facts: Facts) -> None:
+    def __init__(self, sink: Any, hasher: Hasher, root: Any, facts: HashedFacts) -> None:
         super().__init__(sink, protocol=5)
         self._hasher = hasher
         self._root = root
@@ -416,7 +416,7 @@ class _HashingPickler(serialization._CustomPickler):
         return b"h" + self._hasher._hash_object(value, self._facts)
 
 
-_HashMethod = Callable[[Hasher, Any, Facts], bytes]
+_HashMethod = Callable[[Hasher, Any, HashedFacts], bytes]
 _METHODS_BY_BASE_NAME: Final[dict[str, _HashMethod]] = {
     "builtins:function": Hasher._hash_function,
     "builtins:type": Hasher._hash_class,
@@ -462,17 +462,17 @@ def _find_hash_method(cls: type) -> _HashMethod | None:
 _get_hash_method: Final[Callable[[type], _HashMethod | None]] = functools.lru_cache(4096)(_find_hash_method)
 
 
-def _apply_object_rule(name: str, hasher: Hasher, value: Any, facts: Facts) -> bytes:
+def _apply_object_rule(name: str, hasher: Hasher, value: Any, facts: HashedFacts) -> bytes:
     if name == "starling:PortableFunction":
         if value.__module__ in HASHED_BY_CODE:
             return hasher._hash_function(value._function, facts)
         # The facts are discarded, since the released name of a module that has moved looks like a path.
-        facts = Facts()
+        facts = HashedFacts()
     description = rules.OBJECT_RULES[name](hasher._job, value)
     return digest(hasher.encode((name, description), facts))
 
 
-def _refuse_object(reason: str, hasher: Hasher, value: Any, facts: Facts) -> bytes:
+def _refuse_object(reason: str, hasher: Hasher, value: Any, facts: HashedFacts) -> bytes:
     raise NotResumableError(reason)
 
 

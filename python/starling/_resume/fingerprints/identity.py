@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from starling._core.session import Session
 from starling._dask_compat.function_names import name_of
 from starling._resume.fingerprints import rules
-from starling._resume.fingerprints.hashing import Facts, Hasher, looks_like_path
+from starling._resume.fingerprints.hashing import HashedFacts, Hasher, looks_like_path
 from starling._resume.fingerprints.rules import BoundCall, FileAccess, NotResumableError
 from starling._resume.journal import save_requests
 from starling._resume.journal.executions import Execution
@@ -27,7 +27,7 @@ ALWAYS_RUNS: Final = b" always runs"
 
 
 @dataclasses.dataclass(slots=True, eq=False)
-class Traits(Facts):
+class Traits(HashedFacts):
     """What sets a task apart from a pure function of its arguments."""
 
     is_impure: bool = False
@@ -83,7 +83,7 @@ def apply_rule(job: JournalRun, hasher: Hasher, call: BoundCall, traits: Traits)
     if access is None:
         return None
     # The paths that hashing finds are discarded, since the rule knows exactly which files the call uses.
-    facts = Facts()
+    facts = HashedFacts()
     identity = hasher.encode((name, access.identity), facts)
     if access.stamps is not None:
         traits.input_stamps += hasher.encode([access.stamps], facts)

@@ -26,7 +26,7 @@ from starling._declines import note_decline
 from starling._graph.culling import needed_nodes
 from starling._graph.fusion import fusible_keys
 from starling._graph.graph import Key, TaskGraph
-from starling._graph.target import Target
+from starling._graph.target import TargetCluster
 from starling._protocol import wire
 from starling._shuffle.arrays.rechunk import Box, DenseRechunk, cut_pieces, find_boxes, find_dense_rechunk, write_block
 
@@ -64,7 +64,7 @@ class _RechunkExchange:
     """The part number of each bundle that is needed."""
 
 
-def read_sources_whole(graph: TaskGraph, target: Target) -> None:
+def read_sources_whole(graph: TaskGraph, target: TargetCluster) -> None:
     """Replaces the exchanges of those rechunks that are faster with whole sources."""
     rechunks = _find_rechunks(graph)
     if not rechunks:

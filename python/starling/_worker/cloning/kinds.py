@@ -28,7 +28,7 @@ class NotClonableError(Exception):
     """A copy might differ from a new load of the value, or share something with it. Nothing was changed."""
 
 
-class Kind(enum.Enum):
+class CloneKind(enum.Enum):
     SHARED = enum.auto()
     """The object is immutable, or every load gives the same one."""
     INSTANCE = enum.auto()
@@ -91,24 +91,24 @@ _POINTER_BYTES: Final = struct.calcsize("P")
 _HEAP_TYPE: Final = 1 << 9
 
 
-def kind_of(cls: type) -> Kind:
+def kind_of(cls: type) -> CloneKind:
     """The kind of a type that the planner has no method for."""
     if cls in _SHARED_TYPES or issubclass(cls, enum.Enum) or _is_listed(cls, _SHARED_NAMES):
-        return Kind.SHARED
+        return CloneKind.SHARED
     if _is_listed(cls, _REDUCED_NAMES):
-        return Kind.REDUCED
+        return CloneKind.REDUCED
     if hasattr(cls, "__del__") or package_of(cls) == "starling" or not cls.__flags__ & _HEAP_TYPE:
-        return Kind.UNKNOWN
+        return CloneKind.UNKNOWN
     if _has_no_native_state(cls) and not isinstance(inspect.getattr_static(cls, "__dict__", None), property):
-        return Kind.INSTANCE
-    return Kind.NAMED_TUPLE if _is_bare_tuple(cls) else Kind.UNKNOWN
+        return CloneKind.INSTANCE
+    return CloneKind.NAMED_TUPLE if _is_bare_tuple(cls) else CloneKind.UNKNOWN
 
 
 def is_shared_object(value: Any) -> bool:
     """True for an object that copies can share, although they cannot share all of its type."""
     cls = type(value)
     if cls in TYPES_WITH_ZONE:
-        return kind_of(type(value.tzinfo)) is Kind.SHARED
+        return kind_of(type(value.tzinfo)) is CloneKind.SHARED
     if cls.__name__ in _FUNCTION_TYPE_NAMES:
         return is_importable(value, getattr(value, "__qualname__", ""))
     if issubclass(cls, types.ModuleType):

@@ -31,7 +31,7 @@ from starling._protocol.load_hooks import LOAD_HOOKS, overrides
 from starling._protocol.wire import Buffer
 from starling._worker.cloning import indexes, kinds, plan
 from starling._worker.cloning.buffers import ArrayLayout, BufferMap, address_of
-from starling._worker.cloning.kinds import Kind, NotClonableError
+from starling._worker.cloning.kinds import CloneKind, NotClonableError
 from starling._worker.cloning.plan import ClonePlan, Items, Link, Setter
 
 _OBJECTS_PER_CLOCK_READ: Final = 64
@@ -65,7 +65,7 @@ class _Planner:
         self._unbuilt: dict[int, list[Link]] = {}
         self._links: list[Link] = []
         self._last_steps: list[plan.Step] = []
-        self._kinds: dict[type, Kind] = {}
+        self._kinds: dict[type, CloneKind] = {}
         self._slots: dict[type, list[Any]] = {}
         self._classes: list[type] = []
         self._array_memory: set[int] = set()
@@ -122,7 +122,7 @@ class _Planner:
         explained = self._references[number]
         self._references[number] = explained + 1 if is_counted and explained is not None else None
 
-    def _kind_of(self, cls: type) -> Kind:
+    def _kind_of(self, cls: type) -> CloneKind:
         if (kind := self._kinds.get(cls)) is None:
             kind = self._kinds[cls] = kinds.kind_of(cls)
             self._note_class(cls)
@@ -135,7 +135,7 @@ class _Planner:
 
     def _is_shared(self, value: Any) -> bool:
         cls = type(value)
-        if self._kind_of(cls) is Kind.SHARED:
+        if self._kind_of(cls) is CloneKind.SHARED:
             return True
         if issubclass(cls, type):
             self._note_class(value)
@@ -145,10 +145,10 @@ class _Planner:
     def _are_shared(self, items: Collection[Any]) -> bool:
         """A quick test of many items, which may miss some that are shared."""
         classes = set(map(type, items))
-        others = [cls for cls in classes if self._kind_of(cls) is not Kind.SHARED]
+        others = [cls for cls in classes if self._kind_of(cls) is not CloneKind.SHARED]
         if len(others) == 1 and others[0] in kinds.TYPES_WITH_ZONE:
             zones = {type(each.tzinfo) for each in items if type(each) is others[0]}
-            others = [cls for cls in zones if self._kind_of(cls) is not Kind.SHARED]
+            others = [cls for cls in zones if self._kind_of(cls) is not CloneKind.SHARED]
         if others == [tuple]:
             return self._are_shared([item for each in items if type(each) is tuple for item in each])
         if not others and int in classes:
@@ -180,7 +180,7 @@ class _Planner:
             return method
         if cls is getattr(sys.modules.get("numpy"), "ndarray", None):
             return _Planner._add_array
-        if (kind := self._kinds[cls]) is Kind.UNKNOWN:
+        if (kind := self._kinds[cls]) is CloneKind.UNKNOWN:
             raise NotClonableError(f"it contains a {cls.__qualname__}")
         return _METHODS[kind]
 
@@ -445,10 +445,10 @@ class _Planner:
             self._last_steps.append(lambda clones, _: clones[number].setflags(write=False))
 
 
-_METHODS: Final[dict[type | Kind, Callable[[_Planner, int, Any, bool], None]]] = {
-    Kind.INSTANCE: _Planner._add_instance,
-    Kind.NAMED_TUPLE: _Planner._add_immutable_container,
-    Kind.REDUCED: _Planner._add_reduced,
+_METHODS: Final[dict[type | CloneKind, Callable[[_Planner, int, Any, bool], None]]] = {
+    CloneKind.INSTANCE: _Planner._add_instance,
+    CloneKind.NAMED_TUPLE: _Planner._add_immutable_container,
+    CloneKind.REDUCED: _Planner._add_reduced,
     list: _Planner._add_list,
     collections.deque: _Planner._add_list,
     dict: _Planner._add_dict,

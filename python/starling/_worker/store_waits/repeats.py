@@ -36,11 +36,11 @@ class Unit(enum.Enum):
     """A request that belongs to a function's call, or may. It gets only the attempts after 429 and 503."""
 
 
-class Call:
+class GatedCall:
     """It has a place at the gate of its host for one attempt at a time."""
 
     def __init__(
-        self, group: gates.Group, source: object, path: object, unit: Unit, writes: bool, has_parts: bool = False
+        self, group: gates.GateGroup, source: object, path: object, unit: Unit, writes: bool, has_parts: bool = False
     ) -> None:
         self._group = group
         self._source = source

@@ -14,8 +14,8 @@ from typing import Final, TypeVar
 from starling._core import task_context
 from starling._dask_compat.sources import Repeat, class_name, repeat_for
 from starling._worker.store_waits import limits, throttling, waiting
-from starling._worker.store_waits.gates import Group
-from starling._worker.store_waits.repeats import Call, Unit
+from starling._worker.store_waits.gates import GateGroup
+from starling._worker.store_waits.repeats import GatedCall, Unit
 from starling._worker.store_waits.traffic import traffic
 
 _Response = TypeVar("_Response")
@@ -23,7 +23,7 @@ _Response = TypeVar("_Response")
 _POLL_SECONDS: Final = 0.25
 """The exception that cancels a task does not interrupt a wait."""
 
-_current: Final[contextvars.ContextVar[Call | None]] = contextvars.ContextVar("call", default=None)
+_current: Final[contextvars.ContextVar[GatedCall | None]] = contextvars.ContextVar("call", default=None)
 
 
 async def limited(
@@ -40,7 +40,7 @@ async def limited(
     group = waiting.current_group()
     unit = Unit.REQUEST if enclosing is None and group is not None else Unit.PART
     writes = upload_bytes is not None or (enclosing is not None and enclosing.ticket.writes)
-    call = Call(group or Group(), source, path, unit, writes)
+    call = GatedCall(group or GateGroup(), source, path, unit, writes)
     with call.queued():
         while True:
             admission = None if call.ticket.admission.done() else asyncio.wrap_future(call.ticket.admission)
@@ -60,7 +60,7 @@ async def limited(
             call.queue_again()
 
 
-async def _send(send: Callable[[], Awaitable[_Response]], call: Call) -> _Response:
+async def _send(send: Callable[[], Awaitable[_Response]], call: GatedCall) -> _Response:
     async with _semaphore(asyncio.get_running_loop(), call.ticket.limit):
         token = _current.set(call)
         try:
@@ -70,7 +70,7 @@ async def _send(send: Callable[[], Awaitable[_Response]], call: Call) -> _Respon
             _current.reset(token)
 
 
-def _is_answer(error: Exception, call: Call) -> bool:
+def _is_answer(error: Exception, call: GatedCall) -> bool:
     """With these, fsspec says that an object is missing or that a server ignores ranges, and its callers go on."""
     if isinstance(error, FileNotFoundError):
         # For a web server, it also wraps any failure to get a size.
@@ -78,7 +78,7 @@ def _is_answer(error: Exception, call: Call) -> bool:
     return type(error) is ValueError
 
 
-async def _needs_repeat(call: Call, error: Exception | None) -> bool:
+async def _needs_repeat(call: GatedCall, error: Exception | None) -> bool:
     # The loop's own threads may all be waiting for a journal's requests, and those for this call's place.
     executor = concurrent.futures.ThreadPoolExecutor(1)
     decision = executor.submit(call.needs_repeat, error)
@@ -98,7 +98,7 @@ def run_call(run: Callable[[], _Response], source: object, path: object, upload_
         return run()
     writes = upload_bytes is not None
     has_parts = not writes and repeat_for(source) is Repeat.REQUEST and task_context.process_slot is not None
-    call = Call(waiting.current_group() or Group(1), source, path, Unit.FUNCTION, writes, has_parts)
+    call = GatedCall(waiting.current_group() or GateGroup(1), source, path, Unit.FUNCTION, writes, has_parts)
     with call.queued():
         while True:
             while not call.may_begin():

@@ -54,7 +54,7 @@ class State(enum.Enum):
 
 
 @dataclasses.dataclass(eq=False)
-class Task:
+class WaitingTask:
     number: int
     thread: int
     state: State = State.QUEUED
@@ -85,9 +85,9 @@ class Turns:
         self._memory_share = memory_share
         self._lock = threading.RLock()
         self._wait_ended = threading.Condition(self._lock)
-        self._tasks: dict[int, Task] = {}
-        self._queue: deque[Task] = deque()
-        self._computing: Task | None = None
+        self._tasks: dict[int, WaitingTask] = {}
+        self._queue: deque[WaitingTask] = deque()
+        self._computing: WaitingTask | None = None
         self._period = 0
         self._ended_at = 0.0
         self._is_watching = False
@@ -95,12 +95,12 @@ class Turns:
         self._arrays: dict[tuple[str, bool], float] = {}
         self._has_memory_until = 0.0
 
-    def current(self) -> Task | None:
+    def current(self) -> WaitingTask | None:
         return self._tasks.get(main_thread.task_thread())
 
     def begin(self, number: int) -> None:
         """Waits for the first turn of the task on this thread."""
-        task = Task(number, main_thread.task_thread())
+        task = WaitingTask(number, main_thread.task_thread())
         owner_thread.set(task.thread)
         with self._lock:
             if not self._tasks and time.monotonic() - self._ended_at > _PAUSE_SECONDS:
@@ -141,7 +141,7 @@ class Turns:
                 self._wait_ended.wait(_POLL_SECONDS)
             return access.writes or time.monotonic() - opposite_at < _WRITTEN_SECONDS
 
-    def leave(self, task: Task, access: RemoteAccess) -> None:
+    def leave(self, task: WaitingTask, access: RemoteAccess) -> None:
         """Passes on the turn until :meth:`resume`."""
         assert task.history is not None
         with self._lock:
@@ -156,7 +156,7 @@ class Turns:
             self._computing = None
             self._advance()
 
-    def resume(self, task: Task, cpu_seconds: float) -> None:
+    def resume(self, task: WaitingTask, cpu_seconds: float) -> None:
         """Waits for the next turn. `cpu_seconds` of the wait went into the library's decoding or encoding."""
         with self._lock:
             if task.cancelled_at is None:
@@ -190,10 +190,10 @@ class Turns:
                 if task is not self._computing:
                     self._remove(task)
 
-    def _find(self, number: int) -> Task | None:
+    def _find(self, number: int) -> WaitingTask | None:
         return next((task for task in self._tasks.values() if task.number == number), None)
 
-    def _set_state(self, task: Task, state: State) -> None:
+    def _set_state(self, task: WaitingTask, state: State) -> None:
         now = time.monotonic()
         if task.state is State.WAITING:
             task.wait_seconds += now - task.changed_at
@@ -208,7 +208,7 @@ class Turns:
         else:
             task_context.paused_threads.add(task.thread)
 
-    def _remove(self, task: Task) -> None:
+    def _remove(self, task: WaitingTask) -> None:
         self._tasks.pop(task.thread, None)
         task_context.paused_threads.discard(task.thread)
         if task is self._computing:
@@ -229,7 +229,7 @@ class Turns:
             if task.has_slot and task.state is not State.COMPUTING and self._has_room_beside(task):
                 self._give_up_slot(task)
 
-    def _has_room_beside(self, task: Task) -> bool:
+    def _has_room_beside(self, task: WaitingTask) -> bool:
         """The next task is assumed to be like this one."""
         if task.history is None or task.access is None:
             return False
@@ -248,14 +248,14 @@ class Turns:
             self._has_memory_until = time.monotonic() + _MEMORY_POLL_SECONDS
         return True
 
-    def _give_up_slot(self, task: Task) -> None:
+    def _give_up_slot(self, task: WaitingTask) -> None:
         task.has_slot = False
         self._report(wire.WAITS, task.number)
         if not self._is_watching:
             self._is_watching = True
             threading.Thread(target=self._watch, name="starling-turns", daemon=True).start()
 
-    def _take_slot(self, task: Task) -> None:
+    def _take_slot(self, task: WaitingTask) -> None:
         if not task.has_slot:
             task.has_slot = True
             self._report(wire.GOES_ON, task.number)
@@ -270,7 +270,7 @@ class Turns:
                     self._is_watching = False
                     return
 
-    def _check_times(self, task: Task, now: float) -> None:
+    def _check_times(self, task: WaitingTask, now: float) -> None:
         if task.cancelled_at is not None:
             if now - task.cancelled_at > _CANCEL_SECONDS:
                 self._remove(task)
@@ -286,19 +286,19 @@ class Turns:
                 self._take_slot(task)
 
 
-def _wait_for_turn(task: Task) -> None:
+def _wait_for_turn(task: WaitingTask) -> None:
     task.has_turn.wait()
     if task.cancelled_at is not None:
         raise FutureCancelledError
 
 
-def _is_writing(task: Task) -> bool:
+def _is_writing(task: WaitingTask) -> bool:
     if task.is_writing_file:
         return True
     return task.state is State.WAITING and task.access is not None and task.access.writes
 
 
-def _conflicts(task: Task, access: RemoteAccess) -> bool:
+def _conflicts(task: WaitingTask, access: RemoteAccess) -> bool:
     if task.state is not State.WAITING or task.access is None:
         return False
     return task.access.array == access.array and (task.access.writes or access.writes)

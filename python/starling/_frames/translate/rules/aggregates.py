@@ -22,7 +22,7 @@ from starling._frames.expressions import Expr, as_list, is_expr, operation_of, o
 from starling._frames.task_order import has_sortable_keys
 from starling._frames.translate.aggregate_functions import (
     ROW_COUNT,
-    Scope,
+    AggregationScope,
     aggregate,
     first_or_last,
     label_of_extreme,
@@ -100,7 +100,7 @@ def _group_by(translate: Translator, expr: Expr) -> Frame:
     column_by_label = dict(zip(labels_of(expr.frame._meta), rows.columns[:-1], strict=True))
     aggregations = _list_aggregations(expr, column_by_label)
     has_median = any(aggregation.function == "median" for aggregation in aggregations)
-    scope = Scope.WHOLE_GROUPS if has_median else Scope.PARTIAL_GROUPS
+    scope = AggregationScope.WHOLE_GROUPS if has_median else AggregationScope.PARTIAL_GROUPS
     values = []
     for function, column in aggregations:
         translate_aggregate = partial(_translate_aggregate, function, scope, rows)
@@ -220,10 +220,10 @@ def _list_outputs_of_agg(expr: Expr) -> list[_OutputSpec]:
     return [output_by_label[label] for label in labels]
 
 
-def _translate_aggregate(function: Any, scope: Scope, rows: Frame, column: Column) -> Column:
+def _translate_aggregate(function: Any, scope: AggregationScope, rows: Frame, column: Column) -> Column:
     require(type(function) is str, Reason("an aggregation by a function", Code.AGGREGATION_BY_FUNCTION))
     if function in ("first", "last"):
-        require(scope is Scope.PARTIAL_GROUPS, Reason(f"{function} beside a median", Code.BESIDE_MEDIAN))
+        require(scope is AggregationScope.PARTIAL_GROUPS, Reason(f"{function} beside a median", Code.BESIDE_MEDIAN))
         return first_or_last(function, rows, column)
     if function in ("idxmin", "idxmax"):
         text = f"{function} by group of several partitions, of which Dask uses only the first"

@@ -39,7 +39,7 @@ from starling._frames.translate.partitioning import FIRST_PARTITION
 from starling._frames.translate.translator import (
     NEEDS_OPTIMIZER,
     RULES,
-    TaskTable,
+    TaskSource,
     Translator,
     lookup,
     rule,
@@ -122,7 +122,7 @@ def _find_categories(translate: Translator, key: str, rows: Frame, target: Any, 
     pairs_max = min(_PAIRS_MAX, (CASES_MAX + 1) * rows.npartitions)
     pairs = f"{partition.sql} AS part, {column.sql} AS category"
     select = f"SELECT DISTINCT {pairs} {rows.from_clause()} LIMIT {pairs_max + 1}"
-    has_tasks = any(isinstance(translate.tables.get(it), TaskTable) for it in require_cheap_query(translate, select))
+    has_tasks = any(isinstance(translate.tables.get(it), TaskSource) for it in require_cheap_query(translate, select))
     require(rows.npartitions <= PARTITIONS_MAX or not has_tasks, UNKNOWN_CATEGORIES)
     # The rows may depend on the assumptions that have failed.
     key += f", after {len(translate.findings.fully_matched)} checks"

@@ -29,7 +29,7 @@ from starling._frames.translate.categories import TableCategories
 from starling._frames.translate.column import Value
 from starling._frames.translate.frame import Frame
 from starling._frames.translate.rules.csv_files import add_shortcut
-from starling._frames.translate.translator import TaskTable, Translator, rule
+from starling._frames.translate.translator import TaskSource, Translator, rule
 from starling._protocol.portable_functions import PortableFunction
 
 
@@ -40,7 +40,7 @@ class ObjectStrings(UnsupportedColumn):
     converted: Value
 
 
-class CsvTable(TaskTable):
+class CsvTable(TaskSource):
     def dask_call(self, block: int) -> tuple[Any, ...]:
         """The function and the arguments of Dask's own task for a block."""
         read = require_csv(self.expr)

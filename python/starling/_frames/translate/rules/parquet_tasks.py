@@ -40,7 +40,7 @@ from starling._frames.translate.categories import TableCategories
 from starling._frames.translate.column import Column, Value, table_column
 from starling._frames.translate.frame import Frame
 from starling._frames.translate.partitioning import range_number
-from starling._frames.translate.translator import NEEDS_OPTIMIZER, TaskTable, Translator, rule
+from starling._frames.translate.translator import NEEDS_OPTIMIZER, TaskSource, Translator, rule
 from starling._protocol.portable_functions import PortableFunction
 from starling._sql.arrow_exchange import as_partition
 
@@ -50,7 +50,7 @@ _READ_OPTIONS: Final = {"dtype_backend", "dataset", "read", "open_file_options"}
 _Calls = Callable[[list[Field]], list[tuple[Any, ...]]]
 
 
-class ParquetTasks(TaskTable):
+class ParquetTasks(TaskSource):
     """Parquet files that Dask's own reader reads."""
 
 

@@ -13,7 +13,7 @@ from starling._frames.expressions import Expr, ndim_of, operation_of
 from starling._frames.tasks.source_tasks import categories_to_arrow, has_provisional_fields
 from starling._frames.translate.categories import Categories, TableCategories
 from starling._frames.translate.frame import Frame
-from starling._frames.translate.translator import TaskTable, Translator, rule
+from starling._frames.translate.translator import TaskSource, Translator, rule
 from starling._protocol.portable_functions import PortableFunction
 from starling.future import Future
 
@@ -21,7 +21,7 @@ _categories: Final[weakref.WeakKeyDictionary[Future, dict[str, Categories]]] = w
 """By a frame's first partition, whose lifetime bounds the entry."""
 
 
-class PersistedTable(TaskTable):
+class PersistedTable(TaskSource):
     """The partitions of a persisted frame."""
 
 

@@ -10,7 +10,7 @@ from pandas.api.types import is_scalar
 from starling._frames.decline import require
 from starling._frames.dtypes import FLOAT64, INT64, Kind, same_dtype
 from starling._frames.expressions import Expr, options_of
-from starling._frames.translate.aggregate_functions import Scope, aggregate
+from starling._frames.translate.aggregate_functions import AggregationScope, aggregate
 from starling._frames.translate.column import Column, cast, require_column
 from starling._frames.translate.frame import Frame, SortKey
 from starling._frames.translate.grouping import group_rows, with_group_keys
@@ -45,7 +45,7 @@ def _pivot_table(translate: Translator, expr: Expr) -> Frame:
         for text in texts
     ]
     # A filter on the key itself would move before the check of the categories.
-    columns.append(aggregate("count", Scope.COLUMN, key))
+    columns.append(aggregate("count", AggregationScope.COLUMN, key))
     table = group_rows(translate, expr, replace(cells, index=(key,)), _ONE_PARTITION, columns, drops_missing=False)
     has_key = f"({require_column(table.columns[-1]).sql} > 0)"
     return replace(table, columns=table.columns[:-1], filters=(has_key,), order=(SortKey(table.index[0]),))
@@ -53,7 +53,7 @@ def _pivot_table(translate: Translator, expr: Expr) -> Frame:
 
 def _aggregate_cell(name: str, value: Column) -> Column:
     if name != "mean" or value.dtype != INT64:
-        return aggregate(name, Scope.PARTIAL_GROUPS, value)
+        return aggregate(name, AggregationScope.PARTIAL_GROUPS, value)
     # Dask sums the integers before it divides, so large ones cancel exactly.
-    total, count = (cast(aggregate(item, Scope.PARTIAL_GROUPS, value), FLOAT64) for item in ("sum", "count"))
+    total, count = (cast(aggregate(item, AggregationScope.PARTIAL_GROUPS, value), FLOAT64) for item in ("sum", "count"))
     return Column(f"({total.sql} / {count.sql})", FLOAT64, may_be_null=True, may_be_nan=True)

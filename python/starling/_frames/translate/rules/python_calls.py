@@ -32,7 +32,7 @@ from starling._frames.translate import accessors
 from starling._frames.translate.column import Column, Value, example_series, require_column
 from starling._frames.translate.frame import Frame
 from starling._frames.translate.pure_functions import is_pure_on_strings
-from starling._frames.translate.python_steps import RESULT_KINDS, Evaluation, Step, try_on_examples
+from starling._frames.translate.python_steps import RESULT_KINDS, Evaluation, PythonStep, try_on_examples
 from starling._frames.translate.translator import Rule, Translator, rule
 
 MAY_CALL_USERS: Final = ("Apply", "Map", "MapPartitions", "UFuncElemwise", "CaseWhen")
@@ -312,7 +312,9 @@ class _StepBuilder:
         needs_order = self._operation == "ToDatetime" and not self._expr.operand("kwargs").get("format")
         needs_order |= makes_text and self._example(operands[0]).dtype.kind in "mM"
         needs = needs_order or not has_fixed_dtype, needs_order
-        step = Step(self._expr, position, function, operands, evaluation, example, *needs, is_pure_function=is_pure)
+        step = PythonStep(
+            self._expr, position, function, operands, evaluation, example, *needs, is_pure_function=is_pure
+        )
         return translate.python_steps.add(self._frame, step, has_layout=translate.is_optimized)
 
     def _likely_result(self, position: int, operand: Value) -> Any:

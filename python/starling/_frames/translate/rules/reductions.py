@@ -14,7 +14,7 @@ from starling._frames.translate import sql
 from starling._frames.translate.aggregate_functions import (
     ROW_COUNT,
     SUMMABLE,
-    Scope,
+    AggregationScope,
     aggregate,
     has_rounding_error,
     label_of_extreme,
@@ -45,7 +45,7 @@ def reduce_to_row(translate: Translator, expr: Expr) -> Frame:
         is_numeric = all(column.kind in kinds and is_numpy(column.dtype) for column in columns)
         require(columns and (is_numeric or name == "count"), "a reduction of a frame with these dtypes")
     name = f"population {name}" if options.get("ddof") == 0 else name
-    values = tuple(aggregate(name, Scope.COLUMN, column) for column in columns)
+    values = tuple(aggregate(name, AggregationScope.COLUMN, column) for column in columns)
     return translate.select(
         Frame(None, values),
         frame.from_clause(),

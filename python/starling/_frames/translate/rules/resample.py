@@ -19,7 +19,7 @@ from starling._frames.decline import (
 )
 from starling._frames.dtypes import INT64, Dtype, Kind, is_numpy, labels_of
 from starling._frames.expressions import Expr, divisions_of, operation_of, options_of
-from starling._frames.translate.aggregate_functions import ROW_COUNT, Scope, aggregate, first_or_last
+from starling._frames.translate.aggregate_functions import ROW_COUNT, AggregationScope, aggregate, first_or_last
 from starling._frames.translate.column import Column, Value, cast_to, literal, require_column, try_translate
 from starling._frames.translate.frame import Frame, SortKey
 from starling._frames.translate.translator import Translator, rule
@@ -142,7 +142,7 @@ def _aggregate(name: str, rows: Frame, column: Column) -> Column:
     require(is_numpy(column.dtype) and is_supported, f"resample with {name} of {column.dtype}")
     if name in ("first", "last"):
         return first_or_last(name, rows, column)
-    return aggregate(name, Scope.WHOLE_GROUPS, column)
+    return aggregate(name, AggregationScope.WHOLE_GROUPS, column)
 
 
 def _fill_empty_bin(name: str, column: Column) -> Column:
