@@ -1,4 +1,4 @@
-"""`OldWorkers`: detects workers of a release without journals, which can neither save nor load results."""
+"""`OldWorkers`: detects workers of an earlier release, which cannot save or load this release's results."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from starling.errors import StarlingError
 PYTHON_VERSION: Final = f"{sys.version_info.major}.{sys.version_info.minor}"
 """Only workers with this version can run the client's calls."""
 _PROBE_EXPRESSION: Final = "__import__('importlib.util').util.find_spec('starling._resume') is not None"
-"""True on a worker that supports journals. It is sent to `eval`, so that it needs no function of this release."""
+"""True on a worker that can use these journals. It is sent to `eval`, so it needs no function of this release."""
 _PROBE_TIMEOUT_SECONDS: Final = 30.0
 
 

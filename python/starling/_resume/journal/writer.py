@@ -83,7 +83,7 @@ class Writer:
         self._folder = open_folder(destination.location)
         self.is_local = isinstance(self._folder, LocalFolder)
         self._lock = threading.RLock()
-        """Guards the buffers. `sync` releases it while it waits for the disk or the store."""
+        """Guards the buffers. `sync` waits for the disk or the store without it, unless its caller holds it."""
         self._sync_lock = threading.RLock()
         """Held throughout a sync, and taken before `_lock`."""
         self._segment: _Segment | None = None
