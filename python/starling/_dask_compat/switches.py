@@ -6,9 +6,16 @@ the original.
 
 from __future__ import annotations
 
+import ast
+import base64
 import enum
+import functools
+import json
+import os
 import sys
 from typing import Final
+
+from starling._dask_compat.private_members import INHERITED_CONFIG_VARIABLE
 
 SKIP_SETTING: Final = "starling.skip-passes"
 
@@ -34,10 +41,25 @@ class Switch(enum.Enum):
         """True if the setting has this name, or `all`. Invalid names are ignored here: a computation refuses them."""
         # A worker may not have imported Dask, or may be halfway through that import.
         get_setting = getattr(sys.modules.get("dask.config"), "get", None)
-        setting = get_setting(SKIP_SETTING, None) if get_setting else None
+        setting = get_setting(SKIP_SETTING, None) if get_setting else _read_setting_of_environment()
         if not setting:
             return False
         return any(name in ("all", self.value) for name in split_names(setting))
+
+
+@functools.cache
+def _read_setting_of_environment() -> object:
+    """The setting as Dask would find it in its variable, or else in the configuration that the client has passed on."""
+    if text := os.environ.get("DASK_STARLING__SKIP_PASSES"):
+        try:
+            return ast.literal_eval(text)
+        except (SyntaxError, ValueError):
+            return text
+    try:
+        section = json.loads(base64.urlsafe_b64decode(os.environ[INHERITED_CONFIG_VARIABLE]))["starling"]
+        return section.get("skip-passes") or section.get("skip_passes")
+    except (AttributeError, LookupError, TypeError, ValueError):
+        return None
 
 
 def split_names(setting: object) -> list[object]:

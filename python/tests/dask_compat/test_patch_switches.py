@@ -153,3 +153,25 @@ def test_the_manual_lists_the_switches(pytestconfig):
     rows = re.findall(r"^\| `(\w+)` \| (?:client|workers|both) \|", page, re.MULTILINE)
     assert rows == [switch.value for switch in Switch]
     assert set(rows).isdisjoint(_passes.OPTIONAL_NAMES)
+
+
+CHECK_WITHOUT_DASK = """
+import sys
+from starling._dask_compat.switches import Switch
+
+assert "dask" not in sys.modules
+assert Switch.SHARE_STORES.is_off()
+assert not Switch.OVERLAP_IO.is_off()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("source", ["configuration", "environment"])
+def test_a_worker_sees_the_switches_before_it_imports_dask(monkeypatch, source):
+    settings = {}
+    if source == "environment":
+        monkeypatch.setenv("DASK_STARLING__SKIP_PASSES", "share_stores")
+    else:
+        settings["starling.skip-passes"] = ["share_stores"]
+    with dask.config.set(settings), Client(n_workers=1, threads_per_worker=1) as client:
+        client.submit(exec, CHECK_WITHOUT_DASK, {}).result()

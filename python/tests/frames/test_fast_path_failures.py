@@ -225,6 +225,12 @@ def test_head_of_odd_parquet_is_no_failure(tmp_path, table):
     assert_head_as_dask(dd.read_parquet(tmp_path))
 
 
+@pytest.mark.parametrize("index", ["n", ["n"], False])
+def test_head_of_parquet_with_another_index_is_no_failure(tmp_path, index):
+    ROWS.to_parquet(tmp_path / "rows.parquet")
+    assert_head_as_dask(dd.read_parquet(tmp_path, index=index))
+
+
 @pytest.mark.parametrize(
     ("text", "options"),
     [

@@ -274,6 +274,13 @@ def test_what_a_copy_would_not_reproduce_is_declined(name):
         Serialized(Hooked(functools.partial(run_hook, name))).plan()
 
 
+def test_a_namespace_with_a_number_as_key_is_declined():
+    namespace = types.SimpleNamespace()
+    vars(namespace)[1] = "one"
+    with pytest.raises(NotClonableError, match="not a string"):
+        Serialized(namespace).plan()
+
+
 @pytest.mark.parametrize(("kind", "make_item"), [(set, int), (set, Frozen), (frozenset, Frozen)])
 def test_a_copy_of_a_set_has_the_order_of_a_load(kind, make_item):
     rng, planned = random.Random(0), 0

@@ -148,6 +148,10 @@ def _read_first_batch(reader: Any, count: int, partition_names: list[str], part:
         table = _first_rows(file, groups, list(reader.columns), count)
     if table is None or not _has_simple_types(table.schema):
         return None
+    # The copy lacks a column that only the option `index` names, and pandas' metadata does not.
+    omitted_columns = set(file.schema_arrow.names) - set(table.column_names)
+    if omitted_columns.intersection(reader.index or ()):
+        return None
     filesystem = _with_one_file(table)
     if filesystem is None:
         return None

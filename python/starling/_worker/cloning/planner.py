@@ -42,7 +42,7 @@ _LOCKS: Final = {type(make()): make for make in (threading.Lock, threading.RLock
 
 def plan_clones(holder: list[Any], pieces: Sequence[Buffer], read_only: Iterable[Any], seconds: float) -> ClonePlan:
     """Plans the copies of the only item of `holder`, to which the caller has no other reference. They share the objects
-    in `read_only`. Raises `TimeoutError` after `seconds` of CPU time, and any other exception if it declines."""
+    in `read_only`. Raises `TimeoutError` after `seconds` of CPU time, and `NotClonableError` if it declines."""
     return _Planner(pieces, read_only, time.thread_time() + seconds).run(holder)
 
 
@@ -256,6 +256,8 @@ class _Planner:
         self._plan.steps.append(plan.fill_step(number, keys, values))
 
     def _add_namespace(self, number: int, value: types.SimpleNamespace, is_counted: bool) -> None:
+        if not all(isinstance(name, str) for name in vars(value)):
+            raise NotClonableError("it contains a namespace with a key that is not a string")
         self._copy(number, lambda original: types.SimpleNamespace(**vars(original)))
         self._link(setattr, number, vars(value).items(), is_counted)
 
