@@ -1,13 +1,17 @@
-"""The rule for xarray's `polyfit`, which solves one problem for each series if some have NaN.
+"""The rule for xarray's `polyfit`. If the data has NaN, xarray calls `np.linalg.lstsq` separately for each series.
 
-All series share the matrix of terms, so one SVD gives an orthonormal basis. In that basis a complete series needs only
-a product, and one with gaps a small system of normal equations, which is well conditioned unless most of it is missing.
+All series share one design matrix, called `terms`, which has a column for each term of the polynomial. So this rule
+computes a single SVD, and fits all series in the orthonormal basis that the SVD gives:
+
+- A series without NaN needs only a matrix product.
+- A series with gaps (NaN) needs a small system of normal equations. That system is well conditioned unless most of the
+  series is missing.
 """
 
 from __future__ import annotations
 
 import importlib.util
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -20,11 +24,11 @@ from starling._blocks.rules.declaring import Original, example, pure
 from starling._dask_compat.known_functions import Example, Rounding, Rule, find_function, known_name
 
 _CONDITION_MAX: Final = 1e6
-"""For a worse matrix of terms, the original function decides on its rank."""
+"""The largest condition number of the design matrix. Above it the rule declines, and `lstsq` determines the rank."""
 _GAPS_CONDITION_MAX: Final = 16
-"""The normal equations of a series with gaps multiply the rounding errors by up to this."""
+"""The limit on the condition number of the normal equations, which is the factor by which rounding errors can grow."""
 _SLAB_ELEMENTS: Final = 1 << 19
-"""So many elements are fitted at once, and stay in the cache."""
+"""The number of elements that are fitted in one batch, so that the batch stays in the CPU cache."""
 
 
 def polyfit(
@@ -42,40 +46,82 @@ def polyfit(
     require(block.ndim == 2 and func1d_axis == 0 and block.dtype.kind == "f", "the series are not columns of floats")
     require(is_plain(terms) and terms.dtype == np.float64 and terms.ndim == 2, "the terms are not a matrix of float64")
     require(len(block) == len(terms) > terms.shape[1] and np.isfinite(terms).all(), "there are too few points")
-    basis, scales, rotation = np.linalg.svd(terms, full_matrices=False)
-    smallest = scales[0] * max(1 / _CONDITION_MAX, 2 * _GAPS_CONDITION_MAX * (cutoff or 0))
-    require(scales[-1] > smallest, "the terms are poorly conditioned")
+
+    basis, singular_values, right_vectors = np.linalg.svd(terms, full_matrices=False)
+    # `lstsq` treats a singular value as zero if its ratio to the largest is below the cutoff. This rule never does, so
+    # it stays clear of the cutoff, with a margin for gaps, which can lower that ratio.
+    cutoff_with_margin = 2 * _GAPS_CONDITION_MAX * (cutoff or 0)
+    ratio_min = max(1 / _CONDITION_MAX, cutoff_with_margin)
+    require(singular_values[-1] > singular_values[0] * ratio_min, "the terms are poorly conditioned")
+
+    # Each column has the coefficients of one series, followed by its sum of squared residuals.
     result = np.full((terms.shape[1] + 1, block.shape[1]), np.nan, order="F")
     width = max(16, _SLAB_ELEMENTS // len(block))
     for start in range(0, block.shape[1], width):
-        series, fits = block[:, start : start + width], result[:, start : start + width]
-        weights, squares, counts, is_solved = _fit(series, basis)
-        fits[:-1, is_solved] = (rotation.T / scales) @ weights[:, is_solved]
-        fits[-1, is_solved] = squares[is_solved]
-        for column in np.flatnonzero(~is_solved & (counts > 0)):
+        series = block[:, start : start + width]
+        fits = result[:, start : start + width]
+        fit = _fit_in_basis(series, basis)
+        is_solved = fit.is_solved
+        fits[:-1, is_solved] = (right_vectors.T / singular_values) @ fit.coordinates[:, is_solved]
+        fits[-1, is_solved] = fit.residual_sums[is_solved]
+        # xarray's own function fits the other series, except those that are all NaN.
+        for column in np.flatnonzero(~is_solved & (fit.counts > 0)):
             fits[:, column] = func1d(series[:, column], terms, **func1d_kwargs)
     return result
 
 
-def _fit(series: Array, basis: Array) -> tuple[Array, Array, Array, Array]:
-    """For each column: its weights of the basis, its sum of squared residuals, its count, and whether it is solved."""
+class _BasisFit(NamedTuple):
+    """The fits of several series. The last axis of each array has one entry for each series."""
+
+    coordinates: Array
+    """The coefficients with respect to the orthonormal basis."""
+    residual_sums: Array
+    """The sums of squared residuals."""
+    counts: Array
+    """The numbers of values that are not NaN."""
+    is_solved: Array
+    """False for a series with too few values or poorly conditioned equations. Only its count is then valid."""
+
+
+def _fit_in_basis(series: Array, basis: Array) -> _BasisFit:
+    """Fits each column of `series` as a linear combination of the orthonormal columns of `basis`."""
     length, rank = basis.shape
     is_missing = steps.apply(np.isnan, series)
-    sums, counts = (output[0] for output in fold(series, (0,), SUM, True, np.int64))
+    sums, counts = fold(series, (0,), SUM, skips_nan=True, count_dtype=np.int64)
+    # `fold` keeps the reduced axis.
+    sums = sums[0]
+    counts = counts[0]
     require_values(np.isfinite(sums).all(), "a series has infinities")
     values = passes.force(steps.cast(steps.where(is_missing, 0, series), np.float64))
-    weights, is_solved = basis.T @ values, counts == length
-    if len(ragged := np.flatnonzero((counts > rank) & ~is_solved)):
-        products = (basis[:, :, None] * basis[:, None, :]).reshape(length, -1)
-        systems = (~np.isnan(series[:, ragged]).T @ products).reshape(-1, rank, rank)
-        eigenvalues = np.linalg.eigvalsh(systems)
+    # This projection solves a complete series. With gaps, it is the right-hand side of the normal equations.
+    coordinates = basis.T @ values
+    is_solved = counts == length
+
+    columns_with_gaps = np.flatnonzero((counts > rank) & ~is_solved)
+    if len(columns_with_gaps):
+        matrices = _build_normal_matrices(series, columns_with_gaps, basis)
+        eigenvalues = np.linalg.eigvalsh(matrices)
         is_stable = eigenvalues[:, 0] * _GAPS_CONDITION_MAX > eigenvalues[:, -1]
-        ragged = ragged[is_stable]
-        weights[:, ragged] = np.linalg.solve(systems[is_stable], weights[:, ragged].T[..., None])[..., 0].T
-        is_solved[ragged] = True
-    residuals = steps.apply(np.subtract, series, basis @ weights)
-    squares, _ = fold(steps.apply(np.square, residuals), (0,), SUM, True)
-    return weights, squares[0], counts, is_solved
+        stable_columns = columns_with_gaps[is_stable]
+        # `solve` takes and returns a stack of column vectors, with the shape (series, rank, 1).
+        right_sides = coordinates[:, stable_columns].T[..., None]
+        solutions = np.linalg.solve(matrices[is_stable], right_sides)
+        coordinates[:, stable_columns] = solutions[..., 0].T
+        is_solved[stable_columns] = True
+
+    residuals = steps.apply(np.subtract, series, basis @ coordinates)
+    residual_sums, _ = fold(steps.apply(np.square, residuals), (0,), SUM, skips_nan=True)
+    return _BasisFit(coordinates, residual_sums[0], counts, is_solved)
+
+
+def _build_normal_matrices(series: Array, columns: Array, basis: Array) -> Array:
+    """Returns `B.T @ B` for each of these columns, where `B` has the rows of `basis` at which the column is not NaN."""
+    length, rank = basis.shape
+    # `B.T @ B` is the sum of the outer products of B's rows, so one matrix product gives it for all columns.
+    outer_products = (basis[:, :, None] * basis[:, None, :]).reshape(length, -1)
+    is_present = ~np.isnan(series[:, columns]).T
+    matrices: Array = is_present @ outer_products
+    return matrices.reshape(-1, rank, rank)
 
 
 def _fit_example(_: Original, block: Array) -> Example:

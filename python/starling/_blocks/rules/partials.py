@@ -1,4 +1,8 @@
-"""Rules for the steps that combine partial results. Dask and flox concatenate those, only to reduce the new axis."""
+"""Rules for the steps of a tree reduction that combine partial results.
+
+Dask and flox concatenate the partial results, and then reduce along the same axes. These rules skip the concatenation,
+and combine the partial results elementwise.
+"""
 
 from __future__ import annotations
 
@@ -28,10 +32,13 @@ from starling._dask_compat.known_functions import (
 
 
 class Stack:
-    """Stands for the concatenation of nested lists of partial results, each of the length 1 along the axes."""
+    """Replaces the array that Dask's `_concatenate2` would build from partial results. It can only be reduced."""
 
     def __init__(self, nested: Any, axes: Sequence[int], finish: Callable[[Block], Block] = force) -> None:
-        """`finish` takes a result, which may be a lazy block."""
+        """`nested` has one level of lists for each of the `axes`. Each partial result has length 1 along these axes.
+
+        `finish` is applied to the result of :meth:`reduce`, which may be a lazy block. The default computes that block.
+        """
         self._finish = finish
         blocks = [nested]
         for _ in axes:
@@ -42,24 +49,29 @@ class Stack:
         self.ndim = first.ndim
         self._axes = axes_of(first, tuple(axes))
         require(all(first.shape[at] == 1 for at in self._axes), "the partial results are not reduced")
-        require(
-            all((block.shape, block.dtype) == (first.shape, first.dtype) for block in self._blocks),
-            "their types differ",
+        have_same_shape_and_dtype = all(
+            (block.shape, block.dtype) == (first.shape, first.dtype) for block in self._blocks
         )
+        require(have_same_shape_and_dtype, "their types differ")
 
-    def reduce(self, function: Callable[..., Any], axis: Any, keepdims: bool = False, **dtype: Any) -> Any:
-        """Combines the partial results from the first to the last, as NumPy does along any axis but the fastest."""
+    def reduce(self, function: Callable[..., Any], axis: Any, keepdims: bool = False, **options: Any) -> Any:
+        """Applies a reduction such as `np.sum`, by combining the partial results one by one.
+
+        NumPy uses the same order, except along the axis that is contiguous in memory, where it sums pairwise.
+        """
         first = self._blocks[0]
         ufunc = self._ufunc_of(function)
         if ufunc is None or axes_of(first, axis) != self._axes:
             raise Declined("the partial results are combined in another way")
         require(keepdims or len(self._axes) < self.ndim, "the result is a scalar")
-        require(function(np.zeros(1, first.dtype), axis=0, keepdims=True, **dtype).dtype == first.dtype, "it is cast")
+        # A trial on one element shows whether the reduction would change the dtype.
+        trial_result = function(np.zeros(1, first.dtype), axis=0, keepdims=True, **options)
+        require(trial_result.dtype == first.dtype, "it is cast")
         blocks = self._narrow_counts() if ufunc is np.add else self._blocks
         combined = functools.reduce(functools.partial(steps.apply, ufunc, warns_as="reduce"), blocks)
         result = force(combined) if keepdims else force(combined).squeeze(self._axes)
         if len(blocks) == 1 and result.dtype == first.dtype:
-            # A single partial result may have other readers.
+            # The result is the input's own memory, which other tasks may read, so return a lazy copy.
             return self._finish(lazy.borrow(result))
         return self._finish(lazy.widen(result, first.dtype))
 
@@ -68,7 +80,11 @@ class Stack:
         return record.rule.reduces_by if record and record.rule else None
 
     def _narrow_counts(self) -> list[Block]:
-        """The blocks. If all are small counts, they get the smallest dtype that fits their sum."""
+        """Returns the blocks to add up.
+
+        If all of them are counts that are stored as `uint8` or `uint16`, they are cast to a dtype that is just large
+        enough for their sum. Otherwise they are unchanged.
+        """
         counts = []
         for block in map(lazy.narrow_of, self._blocks):
             if type(block) is not np.ndarray or block.dtype.kind != "u" or block.itemsize > 2:
@@ -98,14 +114,18 @@ def mean_agg(original: Original, partials: object, **options: Any) -> Any:
 
 
 def concatenate_and_reduce(original: Any, partials: object) -> Any:
-    """The original is a composition of two partial functions."""
-    concatenate, (reduce,) = original.first, original.funcs
-    require(not concatenate.args and not getattr(reduce, "args", True), "the functions have further arguments")
-    return Stack(partials, finish=keep_lazy, **concatenate.keywords).reduce(reduce.func, **reduce.keywords)
+    """The rule for an `original` of the form `toolz.compose(partial(reduction, ...), partial(_concatenate2, ...))`."""
+    concatenation = original.first
+    (reduction,) = original.funcs
+    # A reduction that is not a `functools.partial` has no `args`, and is declined too.
+    may_have_positional_args = concatenation.args or getattr(reduction, "args", True)
+    require(not may_have_positional_args, "the functions have further arguments")
+    stack = Stack(partials, finish=keep_lazy, **concatenation.keywords)
+    return stack.reduce(reduction.func, **reduction.keywords)
 
 
 def reduces_concatenation(function: Any) -> bool:
-    """True for a composition that `COMPOSED` describes."""
+    """True for a `toolz.compose` that calls Dask's `_concatenate2`, and then exactly one other function."""
     if not is_toolz(function, "Compose") or len(function.funcs) != 1:
         return False
     return type(function.first) is functools.partial and known_name(function.first.func) == COMPOSED.name
@@ -128,15 +148,19 @@ COMPOSED: Final = KnownFunction(
     changes_arguments=False,
     rule=Rule(concatenate_and_reduce, _composed_example, rounding=Rounding.REDUCTION),
 )
-"""For that function followed by a reduction. No module has such a composition, so it is not registered."""
+"""The record for the composition of `_concatenate2` and a reduction.
 
-_combining: Final = functools.partial(pure, role=CallRole.COMBINES_PARTIALS)
+Dask builds such a composition for each reduction, so there is no importable function to register. `dispatch.py`
+recognizes one with :func:`reduces_concatenation` instead.
+"""
+
+_register_combiner: Final = functools.partial(pure, role=CallRole.COMBINES_PARTIALS)
 _mean_rule: Final = functools.partial(
     Rule, example=_means_example, helpers=("concatenate2",), rounding=Rounding.REDUCTION
 )
 
-_combining("dask.array.core", "_concatenate2")
-_combining("dask.array.reductions", "mean_agg", _mean_rule(mean_agg))
-_combining("dask.array.reductions", "mean_combine", _mean_rule(mean_combine))
-_combining("dask.array.reductions", "moment_agg")
-_combining("dask.array.reductions", "moment_combine")
+_register_combiner("dask.array.core", "_concatenate2")
+_register_combiner("dask.array.reductions", "mean_agg", _mean_rule(mean_agg))
+_register_combiner("dask.array.reductions", "mean_combine", _mean_rule(mean_combine))
+_register_combiner("dask.array.reductions", "moment_agg")
+_register_combiner("dask.array.reductions", "moment_combine")
