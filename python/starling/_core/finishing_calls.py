@@ -1,7 +1,11 @@
-"""The calls that still run although an error, an interrupt or a cancellation has made their tasks unneeded.
+"""Tracks *finishing calls*: calls that are still running on workers, although their tasks are no longer needed.
 
-The cluster lets them finish. The client asks for them only after something that may have left some, delays new tasks
-with their keys, and warns if work waits behind them. See `docs/internals/python.md`.
+After an error, an interrupt or a cancellation, the cluster lets such calls finish instead of killing them. The client
+asks the cluster to list them only after an event that may have left some running. It delays a new task that has the
+same key as one of them, and warns if they hold up other work.
+
+A task is *marked* once the cluster has been told to let its running call finish when the task is released. A *gate* is
+a placeholder task that delays the tasks behind it. See "Unneeded calls" in `docs/internals/python.md`.
 """
 
 from __future__ import annotations
@@ -29,43 +33,45 @@ if TYPE_CHECKING:
 
 _POLL_SECONDS: Final = 0.2
 _REQUEST_SECONDS: Final = 8.0
-"""A submission waits no longer for the list of calls, for example during an election."""
+"""The timeout for listing the calls. It keeps a submission from hanging, for example while a scheduler is elected."""
 _WARNING_SECONDS: Final = 2.0
-_NUMBERS_MAX: Final = 64 * 1024
-"""The maximum number of tasks in one frame."""
+_TASKS_PER_MESSAGE_MAX: Final = 64 * 1024
 
 
 class FinishingCall(NamedTuple):
     task_index: int
     """Identifies its task within the client's job."""
     number: int | None
-    """That of its task in this session. `None` if the companion has forgotten it."""
+    """The `Task.number` of its task. `None` if the client's companion process no longer remembers the task."""
     worker: str
     function: str
     keys: Sequence[str]
     has_resources: bool
     may_write: bool
-    """False if it is known to be no call of a known writer."""
+    """True if the call may be one of a known writer, such as `to_parquet`. False if it certainly is not."""
 
 
 class FinishingCalls:
-    """What a session knows about such calls."""
+    """A session's cached list of finishing calls. A background thread, the *watcher*, polls while there are any."""
 
     def __init__(self, session: Session) -> None:
         self._session = weakref.proxy(session)
         self.is_supported = False
-        """False if the `starling` program is older than this package. It kills every task that is released."""
+        """False if the `starling` program is too old to let calls finish. Such a program kills every released task."""
         self.may_follow_failure = False
-        """True once a task has had inputs. Only then can the cluster drop a task because another has failed."""
+        """True if a failed task may leave finishing calls.
+
+        It is set when the first task with inputs is submitted. Until then, no failure can make another task unneeded.
+        """
         self.may_exist = False
-        """False while there are certainly none."""
+        """True if there may be finishing calls. While it is False, there is no need to ask the cluster."""
         self._is_outdated = False
-        self._changes = 0
+        self._invalidation_count = 0
         self._calls: list[FinishingCall] = []
         self._keys: frozenset[str] = frozenset()
-        # The marked tasks, by serial number. Collecting one may leave calls behind.
+        # The marked tasks, by `Task.serial`. Garbage collection releases such a task, which may leave finishing calls.
         self._marked: dict[int, weakref.ref[Task]] = {}
-        # The same for the pending results of writes, which need no mark.
+        # The pending results of graphs that write, by `Task.serial`. Known writers finish even without a mark.
         self._watched: dict[int, weakref.ref[Task]] = {}
         self._gates: weakref.WeakSet[Task] = weakref.WeakSet()
         self._wakeups: queue.SimpleQueue[bool] = queue.SimpleQueue()
@@ -73,8 +79,10 @@ class FinishingCalls:
         self._warned: set[int] = set()
 
     def mark(self, tasks: Sequence[Task]) -> None:
-        """When one of these tasks is released, it and its inputs finish their current calls. It takes no lock,
-        so a finalizer may call it."""
+        """Tells the cluster to let the running calls of these tasks and their inputs finish when they are released.
+
+        This method takes no lock, so a finalizer may call it.
+        """
         pending = [task for task in tasks if task.status == PENDING]
         if not self.is_supported or not pending or self._session.is_over or self._session._is_forked:
             return
@@ -83,8 +91,8 @@ class FinishingCalls:
         self.post_numbers(wire.LET_CALLS_FINISH, pending)
 
     def post_numbers(self, kind: int, tasks: Sequence[Task]) -> None:
-        for start in range(0, len(tasks), _NUMBERS_MAX):
-            numbers = [task.number for task in tasks[start : start + _NUMBERS_MAX]]
+        for start in range(0, len(tasks), _TASKS_PER_MESSAGE_MAX):
+            numbers = [task.number for task in tasks[start : start + _TASKS_PER_MESSAGE_MAX]]
             self._session._connection.post(kind, 0, wire.pack_numbers(numbers))
 
     def mark_and_watch(self, tasks: Sequence[Task]) -> None:
@@ -98,7 +106,7 @@ class FinishingCalls:
         self._start_watcher()
 
     def watch_writes(self, tasks: Iterable[Task]) -> None:
-        """For the results of a graph with writes. Dropping one that is pending may leave calls behind."""
+        """Watches the results of a graph that writes, since dropping a pending result may leave finishing calls."""
         for task in tasks:
             self._watched[task.serial] = weakref.ref(task, functools.partial(self._on_collected, task.serial))
             task.when_done(functools.partial(self._stop_watching, task.serial))
@@ -108,7 +116,7 @@ class FinishingCalls:
         self._watched.pop(serial, None)
 
     def renew_mark(self, task: Task) -> None:
-        """For a placeholder that has just got its number."""
+        """Repeats the mark of a placeholder that has just taken over the number of its real task."""
         if task.serial in self._marked:
             self.mark([task])
 
@@ -116,22 +124,23 @@ class FinishingCalls:
         # This runs in a finalizer, so it takes no lock.
         self._marked.pop(serial, None)
         self._watched.pop(serial, None)
-        self._outdate()
+        self._invalidate_cache()
 
     def note_release(self) -> None:
-        """Follows the release of marked tasks, or a cancellation that may concern writes."""
+        """Invalidates the cached list. Call it after releasing marked tasks, or cancelling tasks that may write."""
         if self.is_supported:
-            self._outdate()
+            self._invalidate_cache()
             self._start_watcher()
 
     def note_failure(self) -> Callable[[], None]:
         """Needs the session's lock. Returns a callback to run after unlocking."""
-        self._outdate()
+        self._invalidate_cache()
         return self._start_watcher
 
-    def _outdate(self) -> None:
-        self._changes += 1
-        self._is_outdated = self.may_exist = True
+    def _invalidate_cache(self) -> None:
+        self._invalidation_count += 1
+        self._is_outdated = True
+        self.may_exist = True
         self.wake()
 
     def wake(self) -> None:
@@ -139,7 +148,7 @@ class FinishingCalls:
             self._wakeups.put(True)
 
     def exist(self) -> bool:
-        """Asks the cluster if the last answer may lack some calls."""
+        """True if there are finishing calls. An outdated list is refreshed first."""
         if self._is_outdated:
             self.refresh()
         return bool(self._calls)
@@ -147,7 +156,7 @@ class FinishingCalls:
     def refresh(self) -> list[FinishingCall]:
         """Asks the cluster for the calls."""
         answer: list[dict[str, Any]] = []
-        changes = self._changes
+        invalidations_before = self._invalidation_count
         try:
             # If the cluster is lost, the caller's next request fails.
             with contextlib.suppress(errors.StarlingError):
@@ -158,10 +167,15 @@ class FinishingCalls:
             self._is_outdated = False
             return self._calls
         calls = [_parse(entry) for entry in answer]
-        self._calls, self._keys = calls, frozenset(key for call in calls for key in call.keys)
-        self._is_outdated, self.may_exist = False, bool(calls)
-        if self._changes != changes:
-            self._outdate()
+        keys = frozenset(key for call in calls for key in call.keys)
+        self._calls = calls
+        self._keys = keys
+        has_calls = bool(calls)
+        self._is_outdated = False
+        self.may_exist = has_calls
+        if self._invalidation_count != invalidations_before:
+            # A task was released or has failed during the request, so the answer may already be incomplete.
+            self._invalidate_cache()
         return calls
 
     def gate_for(self, key: Any) -> Task | None:
@@ -199,6 +213,7 @@ class FinishingCalls:
         if not self.is_supported:
             return
         self.note_release()
+        # No task depends on this gate. It only shows the watcher that work is waiting, so that the watcher warns.
         gate = self._session.new_task(task_keys.HIDDEN)
         self._gates.add(gate)
         try:
@@ -208,7 +223,7 @@ class FinishingCalls:
             self._gates.discard(gate)
 
     def wait_for_own(self) -> None:
-        """Precedes an automatic restart: waits for the calls that this thread's computation has left."""
+        """Waits for the finishing calls of this thread's computation. Call it before restarting that computation."""
         if (scope := self._session.scopes.current()) is not None:
             self.wait_for(lambda call: call.number is None or call.number > scope.first_number)
 
@@ -221,8 +236,9 @@ class FinishingCalls:
     def _start_watcher(self) -> None:
         if self.is_supported and not self._has_watcher.locked():
             thread = threading.Thread(target=self._watch, name="starling-finishing", daemon=True)
-            # The interpreter may be exiting. The context of a task would keep its cluster alive.
+            # Starting a thread raises `RuntimeError` while the interpreter exits.
             with contextlib.suppress(RuntimeError):
+                # Use an empty context: if the thread inherited that of a task, it would keep the task's cluster alive.
                 contextvars.Context().run(thread.start)
 
     def _watch(self) -> None:
@@ -262,14 +278,20 @@ class FinishingCalls:
                 return True
             for worker in {call.worker for call in calls}:
                 has_resources = any(call.has_resources for call in calls if call.worker == worker)
-                limit = 1 if has_resources else max(free_slots[worker], 0) + 1
-                if self._session.rpc_in_slot("ready_tasks", _REQUEST_SECONDS, worker=worker, limit=limit) >= limit:
+                # Work is waiting if the worker has at least `limit` ready tasks: more than its free slots can take.
+                limit = max(free_slots[worker], 0) + 1
+                if has_resources:
+                    # Even a single ready task may need the resources that a call holds.
+                    limit = 1
+                ready_count = self._session.rpc_in_slot("ready_tasks", _REQUEST_SECONDS, worker=worker, limit=limit)
+                if ready_count >= limit:
                     return True
         return False
 
 
 def _parse(entry: dict[str, Any]) -> FinishingCall:
     call = entry["call"]
+    # A process cannot describe its call while that call holds the GIL. The name is then empty.
     function = call["function"] or "a function that holds the GIL"
     may_write = not call["is_harmless_to_stop"] and not call.get("is_outside_writer")
     return FinishingCall(

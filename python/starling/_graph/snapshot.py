@@ -16,13 +16,22 @@ from starling._dask_compat.graphs import GraphNode, Task
 
 _BYTES_MAX: Final = 64 * 1024 * 1024
 _DETERMINISTIC_MODULES: Final = re.compile(
-    r"(?!.*\.(?:random|sql)\b)_?(?:builtins|cloudpickle|collections|copyreg|datetime|functools|operator|pathlib|re|types"
-    r"|dateutil|pytz|zoneinfo|cytoolz|toolz|dask|numpy|pandas|pyarrow|adlfs|fsspec|gcsfs|s3fs|starling)(?:\.|$)"
+    # Exclude submodules that draw random numbers or query databases, such as `numpy.random` and `pandas.io.sql`.
+    r"(?!.*\.(?:random|sql)\b)"
+    # Allow a leading underscore for modules that are written in C, such as `_operator`.
+    r"_?"
+    r"(?:builtins|cloudpickle|collections|copyreg|datetime|functools|operator|pathlib|re|types"
+    r"|dateutil|pytz|zoneinfo|cytoolz|toolz|dask|numpy|pandas|pyarrow|adlfs|fsspec|gcsfs|s3fs|starling)"
+    # Match the package itself, or any of its submodules.
+    r"(?:\.|$)"
 )
 
 
 def _shared(index: int) -> Any:
-    """Stands for `_Unpickler.shared.__getitem__`."""
+    """A placeholder in the pickle for an object that is shared with the original instead of being copied.
+
+    It is never called: `_Unpickler` replaces it with a function that looks up `index` in the list of shared objects.
+    """
     raise NotImplementedError
 
 
@@ -44,17 +53,23 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             return NotImplemented
         is_function = isinstance(obj, types.FunctionType)
         module = (obj.__module__ if is_function else type(obj).__module__) or ""
-        # Futures must stay the same, and the passes recognize other objects of this package by their identity.
+        # Starling's own objects are shared, not copied. A future must remain the same object, and the optimization
+        # passes recognize the other objects by their identity.
         if module.startswith("starling."):
             if isinstance(obj, GraphNode) and not isinstance(obj, Task):
+                # If a `LazyTask` were shared, the function inside it would be neither copied nor examined.
                 raise pickle.PicklingError("a lazy task, which would hide its function")
             self.shared.append(obj)
             return _shared, (len(self.shared) - 1,)
         reduction = super().reducer_override(obj)
-        if reduction is not NotImplemented and isinstance(obj, type) and not _is_of_library(obj):
-            # Loading the class would give the original one, and overwrite its methods.
+        # cloudpickle returns `NotImplemented` for a function or class that can be imported by its name.
+        is_pickled_by_value = reduction is not NotImplemented
+        if is_pickled_by_value and isinstance(obj, type) and not _is_of_library(obj):
+            # Within one process, cloudpickle does not copy such a class. Unpickling would return the original class,
+            # and replace its methods with copies.
             raise pickle.PicklingError("a class that is pickled by value")
-        self.has_user_functions |= is_function and reduction is not NotImplemented and not _is_of_library(obj)
+        if is_function and is_pickled_by_value and not _is_of_library(obj):
+            self.has_user_functions = True
         return reduction
 
 
@@ -62,8 +77,13 @@ class _DeterminismCheck(_Pickler):
     def reducer_override(self, obj: Any) -> Any:
         is_named = isinstance(obj, type) or inspect.isroutine(obj)
         module = getattr(obj if is_named else type(obj), "__module__", None) or "builtins"
-        # Dask's `M.sample` has the name in `method`.
-        name = obj.method if isinstance(obj, methodcaller) else getattr(obj, "__name__", "") if is_named else ""
+        if isinstance(obj, methodcaller):
+            # This is how Dask calls a method by its name, as in `M.sample`.
+            name = obj.method
+        elif is_named:
+            name = getattr(obj, "__name__", "")
+        else:
+            name = ""
         if name == "sample" or not _DETERMINISTIC_MODULES.match(module):
             raise pickle.PicklingError("may give another result")
         return super().reducer_override(obj)
@@ -96,7 +116,10 @@ def snapshot(value: Any) -> Any | None:
 
 
 def may_have_user_functions(value: Any) -> bool:
-    """False if the value has no function whose variables travel with it."""
+    """True if the value contains a user's function that is pickled by value, with its closure and globals.
+
+    It is also True if the value cannot be examined.
+    """
     try:
         (pickler := _Pickler(_Buffer())).dump(value)
     except Exception:

@@ -1,7 +1,11 @@
-"""Gives a task memory of its own for a value that foreign code has returned.
+"""Copies an array that a user's code has returned, if that code may still change it.
 
-A user's function or source may return a buffer that it overwrites in its next call. Such memory is *borrowed*. The
-reference counts show it, so a new array is never copied.
+A user's function or data source may return a buffer that it overwrites in its next call. Such memory is *borrowed*.
+Memory that only the task refers to is *owned*. Reference counts tell the two apart, so a freshly allocated array is
+never copied.
+
+The functions take the value in a `holder`: a list whose only item is the value. The caller must keep no other reference
+to the value, or it counts as borrowed.
 """
 
 from __future__ import annotations
@@ -12,11 +16,11 @@ from typing import Any, Final
 
 _IMMUTABLE: Final = frozenset((type(None), bool, int, float, complex, str, bytes, slice))
 _TUPLE_LENGTH_MAX: Final = 16
-"""A longer tuple is data, which takes too long to examine."""
+"""The longest tuple whose items `own` examines. Checking each item of a long tuple would take too much time."""
 
 
 def is_owned(holder: list[Any]) -> bool:
-    """True if nothing but this list is known to reach the memory of its only item."""
+    """True if the value is immutable, or is an array whose memory nothing but `holder` refers to. False if unknown."""
     kind = type(holder[0])
     if kind in _IMMUTABLE:
         return True
@@ -29,7 +33,10 @@ def is_owned(holder: list[Any]) -> bool:
 
 
 def own(holder: list[Any]) -> bool:
-    """Replaces the list's only item by a copy, unless it is owned. False if no cheap copy is known for it."""
+    """Replaces the value in `holder` by a copy, unless it is already owned.
+
+    Returns False if the value may still be borrowed, because there is no cheap way to copy it.
+    """
     if is_owned(holder):
         return True
     if type(holder[0]) is tuple and len(holder[0]) <= _TUPLE_LENGTH_MAX:
@@ -46,7 +53,10 @@ def own(holder: list[Any]) -> bool:
 
 
 def _is_exclusive(holder: list[Any]) -> bool:
-    """True if the array and each of its bases have one reference, and the last of them has allocated the memory."""
+    """True if nothing else refers to the array, or to any array in its chain of `base` attributes.
+
+    The chain must end in an array that owns its data, or in immutable `bytes`.
+    """
     numpy = sys.modules["numpy"]
     # Reference counts vary between Python versions, so compare with an object that has exactly one holder.
     baseline_holder = [object()]
