@@ -12,31 +12,44 @@ from typing import Final, NamedTuple
 from starling._frames.decline import UnsupportedColumn
 from starling._frames.translate.column import Column, Value
 
-_FACTOR_MAX: Final = 2
+_EVALUATIONS_PER_OPERATION_MAX: Final = 2
+"""How many operations the SQL of a column may evaluate for each one that Dask would run."""
 _EXTRA_EVALUATIONS_MAX: Final = 12
+"""A fixed allowance on top of that, so that a short formula may repeat its operands more often."""
 
 
 class _Work(NamedTuple):
+    """The cost of one SQL expression."""
+
     evaluations: int
-    """The number of operations with all their copies."""
-    operations: frozenset[int]
+    """The number of operations that the engine evaluates. A repeated operation counts each time."""
+    operation_ids: frozenset[int]
+    """The distinct operations, each of which Dask would run once."""
 
 
 class RepetitionLimit:
     def __init__(self) -> None:
-        self._work: dict[str, _Work] = {}
+        self._work_by_sql: dict[str, _Work] = {}
 
     def check(self, result: Value, operands: Iterable[Value]) -> Value:
-        """Returns the result of one operation, or a marker if its SQL has too many copies of earlier ones."""
-        if not isinstance(result, Column) or result.sql in self._work or result.sql.isidentifier():
+        """Returns an operation's `result`, or an `UnsupportedColumn` if its SQL repeats operands too often."""
+        if not isinstance(result, Column) or result.sql in self._work_by_sql or result.sql.isidentifier():
             return result
-        texts = {item.sql for item in operands if isinstance(item, Column) and item.sql in self._work}
-        rest, evaluations, operations = result.sql, 1, frozenset([len(self._work)])
-        # One operand may be a part of another.
-        for text in sorted(texts, key=len, reverse=True):
-            evaluations += rest.count(text) * self._work[text].evaluations
-            rest, operations = rest.replace(text, ""), operations | self._work[text].operations
-        if evaluations > _FACTOR_MAX * len(operations) + _EXTRA_EVALUATIONS_MAX:
+        operand_sqls = {item.sql for item in operands if isinstance(item, Column) and item.sql in self._work_by_sql}
+
+        # Start with the new operation itself, and add the work of its operands.
+        new_operation_id = len(self._work_by_sql)
+        operation_ids = frozenset([new_operation_id])
+        evaluations = 1
+        # One operand's SQL may contain another's. To count nothing twice, count the longest first, and then remove it.
+        uncounted_sql = result.sql
+        for operand_sql in sorted(operand_sqls, key=len, reverse=True):
+            operand_work = self._work_by_sql[operand_sql]
+            evaluations += uncounted_sql.count(operand_sql) * operand_work.evaluations
+            uncounted_sql = uncounted_sql.replace(operand_sql, "")
+            operation_ids |= operand_work.operation_ids
+
+        if evaluations > _EVALUATIONS_PER_OPERATION_MAX * len(operation_ids) + _EXTRA_EVALUATIONS_MAX:
             return UnsupportedColumn("a column that is used again and again in its own formula")
-        self._work[result.sql] = _Work(evaluations, operations)
+        self._work_by_sql[result.sql] = _Work(evaluations, operation_ids)
         return result
