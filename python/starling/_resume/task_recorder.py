@@ -1,4 +1,7 @@
-"""`TaskRecorder`: writes the records that one execution of a task needs before it changes a file."""
+"""`TaskRecorder`: writes the records that one execution of a task needs before it changes a file.
+
+A file's *stamp* is its size with its modification time or ETag. A later run compares stamps to detect changes.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ class TaskRecorder:
         self._outputs = outputs
         self._write_log = WriteLog(writer)
         self._is_durable = not outputs or any(output.syncs_start for output in outputs)
-        """True if the record that a file is begun must be synced before the file is written."""
+        """True if the journal must be synced after it records the start of a write, and before the file changes."""
 
     def log(self, kind: Kind, execution: bytes, body: bytes, is_urgent: bool = False) -> None:
         self._writer.append(kind, execution, body)
@@ -53,7 +56,7 @@ class TaskRecorder:
         self._write_log.begin(file, self._is_durable)
 
     def after_upload(self, file: Location) -> None:
-        # Known outputs are stamped at the end of the task anyway.
+        # If the task's outputs are known in advance, `end_dataset_files` records their stamps when the task ends.
         if not self._outputs:
             self._write_log.end(file.url)
 
@@ -64,14 +67,19 @@ class TaskRecorder:
             self._write_log.end(url, known_stamps.get(url))
 
     def _refuse_foreign_file(self, url: str) -> None:
-        """Raises `ResumeError` for an existing file, unless this run has begun it, as in a task's earlier attempt."""
+        """Raises `ResumeError` if this existing file was written by something other than this run.
+
+        The file belongs to this run if the journal shows that the run started to write it, for example in an earlier
+        attempt of this task.
+        """
         destination = Destination.decode(self._request.destination)
         saved = contents.read_job(open_folder(destination.location))
         info = saved.runs.get(destination.run)
         if info is None or info.has_recorded_end:
             return
         begun = {snapshot.path for run, snapshot in saved.dataset_files if run == destination.run}
-        # The worker's working directory may differ from the client's, which reads like a moved project.
+        # If the worker's working directory differs from the client's, `read_job` translates the journal's paths as if
+        # the project had moved. The URL needs the same translation.
         if info.relocation.present_path(url) not in begun:
             raise ResumeError(
                 f"something else has just written {url}: run the program again, which chooses another name"

@@ -12,8 +12,8 @@ _VARIABLE_BYTES_MAX: Final = 120 * 1024
 class WorkerPlugin:
     """Code that runs in each process of each worker. Every process has a copy of the plugin, in `worker.plugins`.
 
-    Override any of the methods. `setup` and `teardown` may be coroutine functions. An attribute `name` is the default
-    name of the registration.
+    Override any of the methods. `setup` and `teardown` may be coroutine functions. If the plugin has a `name`
+    attribute, it is registered under that name by default.
 
     Examples
     --------
@@ -69,7 +69,7 @@ class WorkerPlugin:
 
 
 class Callback(WorkerPlugin):
-    """The plugin of `register_worker_callbacks`."""
+    """Calls a function as its `setup`. `Client.register_worker_callbacks` wraps its argument in this plugin."""
 
     def __init__(self, function: Callable[[], Any]) -> None:
         self._function = function

@@ -41,7 +41,10 @@ class ArrowCopy:
         return set(map(repr, fields)) <= set(map(repr, self.fields))
 
     def is_reusable(self) -> bool:
-        """False until the tasks have finished and their computation has ended, since its failure would cancel them."""
+        """True once the copy's tasks have finished, and the computation that submitted them has ended.
+
+        Until then, a failure of that computation would cancel the tasks.
+        """
         return all(future.status == "finished" and future._task.owner is None for future in self.futures)
 
 
@@ -95,7 +98,10 @@ def keep_copy(
 
 
 def _drop_cancelled() -> None:
-    """Drops the copies of cancelled frames. The program may still refer to such a frame, which keeps its weak key."""
+    """Drops the copies of cancelled frames.
+
+    Their entries in `_copies` do not disappear by themselves as long as the program still refers to the frames.
+    """
     with _lock:
         for partition in list(_copies):
             if partition.cancelled():

@@ -3,7 +3,8 @@
 Each slice of the partition goes to a file in a hidden folder. One task then copies their row groups into the final
 file, and removes the folder. With `partition_on`, there is such a file in the subfolder of each key.
 
-The parameter `write` is the callable with which Dask's `to_parquet` writes a partition. It holds the options.
+The parameter `write` is the callable with which Dask's `to_parquet` writes a partition. It holds the options. The
+parameter `hidden` is the path of the hidden folder.
 """
 
 from __future__ import annotations
@@ -47,7 +48,10 @@ def combine_slices(
     write: PartitionWriter, partition: int, hidden: str, manifests: str | None, *slices: list[str]
 ) -> list[Any]:
     # Combines the files that `write_slice` has returned. The result is what `write` would return for the whole
-    # partition. If there is a folder for `manifests`, the result ends with the path of a manifest: see `stale_files`.
+    # partition.
+    #
+    # `manifests` is the path of a folder, or None. If it is given, this task first writes a manifest there, which lists
+    # the files that it will write, and appends the manifest's path to its result. `stale_files.py` explains why.
     name = file_name(write, partition)
     filesystem = write.fs
     paths_by_subfolder: dict[str, list[str]] = {}
@@ -68,7 +72,7 @@ def combine_slices(
 
     for paths in paths_by_subfolder.values():
         filesystem.rm(paths)
-    # An object store has no folder left, or may refuse to list it.
+    # In an object store, the folder has disappeared with its last file. The store may also deny listing it.
     with contextlib.suppress(OSError):
         filesystem.rm(hidden, recursive=True)
 
