@@ -28,7 +28,10 @@ _NOT_LINEAR: Final = "the interpolation is not linear along one dimension, or ha
 
 
 def interpolate(original: Original, block: object, *coordinates: object, interp_func: Original, **options: Any) -> Any:
-    """xarray's function still prepares the coordinates, and SciPy's still has the formula."""
+    """The rule for xarray's `_interpnd`. It replaces only the interpolator object.
+
+    `original` still prepares the coordinates, and the result is still computed by SciPy's formula.
+    """
     settings = options["interp_kwargs"]
     is_linear = known_name(interp_func) == "xarray:ScipyInterpolator" and settings.get("method") == "linear"
     require(is_linear and settings.keys() <= {"method", "bounds_error", "fill_value"}, _NOT_LINEAR)
@@ -38,14 +41,17 @@ def interpolate(original: Original, block: object, *coordinates: object, interp_
     array = view_of(as_block(block))
     require(array.ndim > 1 and array.dtype.kind == "f", "the block is not several series of floats")
 
-    def make_interpolator(known: Array, values: ArrayLike, **_: object) -> Original:
-        return functools.partial(_interpolate_last_axis, np.asarray(values), known, extrapolates, options.get("dtype"))
+    def make_interpolator(data_x: Array, values: ArrayLike, **_: object) -> Original:
+        return functools.partial(_interpolate_last_axis, np.asarray(values), data_x, extrapolates, options.get("dtype"))
 
     return original(array, *map(force, coordinates), interp_func=make_interpolator, **options)
 
 
 class _Rows:
-    """Stands for SciPy's matrix, which has a row for each known coordinate. Building that would copy the block."""
+    """Replaces the matrix `_y` of SciPy's `interp1d`, which has one row of values for each coordinate of the data.
+
+    Building that matrix would copy the block. This class reads the requested rows directly from the block instead.
+    """
 
     def __init__(self, slabs: Slabs) -> None:
         self._array = slabs.array
@@ -55,15 +61,16 @@ class _Rows:
 
 
 def _interpolate_last_axis(
-    values: Array, known: Array, extrapolates: bool, dtype: DTypeLike | None, wanted: Array
+    values: Array, data_x: Array, extrapolates: bool, dtype: DTypeLike | None, new_x: Array
 ) -> Array:
-    require(is_plain(known) and is_plain(wanted) and known.size > 1, "the coordinates are too few, or not numbers")
-    wanted = wanted if wanted.dtype.kind == "f" else wanted.astype(float)
+    """Interpolates `values`, whose last axis has the coordinates `data_x`, at the coordinates `new_x`."""
+    require(is_plain(data_x) and is_plain(new_x) and data_x.size > 1, "the coordinates are too few, or not numbers")
+    new_x = new_x if new_x.dtype.kind == "f" else new_x.astype(float)
     slabs = Slabs(values, values.ndim - 1)
-    block = block_functions.interpolate_linearly(known, _Rows(slabs), wanted).block
+    block = block_functions.interpolate_linearly(data_x, _Rows(slabs), new_x).block
     result = force(block if dtype is None else steps.cast(block, dtype))
     if not extrapolates:
-        result[:, (wanted < known[0]) | (wanted > known[-1])] = np.nan
+        result[:, (new_x < data_x[0]) | (new_x > data_x[-1])] = np.nan
     return slabs.restore(result)
 
 
@@ -81,28 +88,41 @@ def fill_gaps(
     require(platform.machine() == "x86_64", "NumPy may fuse a multiplication and an addition on this machine")
     block = as_block(block)
     require(block.dtype.kind == "f" and block.dtype == dtypes[0], "the block is not of floats")
-    known = force(as_block(coordinates)).astype(float)
-    require(known.shape == block.shape[-1:], "each series has its own coordinates")
-    require_values(np.isfinite(known).all() and (known[:-1] < known[1:]).all(), "the coordinates do not ascend")
+    data_x = force(as_block(coordinates)).astype(float)
+    require(data_x.shape == block.shape[-1:], "each series has its own coordinates")
+    require_values(np.isfinite(data_x).all() and (data_x[:-1] < data_x[1:]).all(), "the coordinates do not ascend")
     result = np.empty(block.shape, block.dtype)
     passes.store(block, result)
     flat = result.reshape(-1)
-    before, after = _find_gaps(np.isnan(flat), len(known))
+
+    # These arrays have one element for each gap.
+    before, after = _find_gaps(np.isnan(flat), len(data_x))
     widths = after - before - 1
-    gaps = np.repeat(np.arange(len(before)), widths)
-    distances = np.arange(len(gaps)) - (widths.cumsum() - widths)[gaps] + 1
-    columns = before % len(known)
-    starts = flat[before].astype(float)
+    nans_in_earlier_gaps = widths.cumsum() - widths
+    position_in_series = before % len(data_x)
+    x_before = data_x[position_in_series]
+    x_after = data_x[position_in_series + widths + 1]
+    y_before = flat[before].astype(float)
+
+    # These have one element for each NaN to fill: the number of its gap, and its position there, counted from 1.
+    gap_ids = np.repeat(np.arange(len(before)), widths)
+    offsets = np.arange(len(gap_ids)) - nans_in_earlier_gaps[gap_ids] + 1
+
     with np.errstate(all="ignore"):
-        slopes = (flat[after] - starts) / (known[columns + widths + 1] - known[columns])
-        filled = slopes[gaps] * (known[columns[gaps] + distances] - known[columns][gaps]) + starts[gaps]
+        slopes = (flat[after] - y_before) / (x_after - x_before)
+        x_distances = data_x[position_in_series[gap_ids] + offsets] - x_before[gap_ids]
+        filled = slopes[gap_ids] * x_distances + y_before[gap_ids]
     require_values(np.isfinite(filled).all(), "the interpolation may overflow")
-    flat[before[gaps] + distances] = filled
+    flat[before[gap_ids] + offsets] = filled
     return result
 
 
 def _find_gaps(is_missing: Array, length: int) -> tuple[Array, Array]:
-    """The indices of the numbers before and after each gap that lies within one series of this length."""
+    """Finds the gaps (runs of NaN) in a flat array that consists of consecutive series of `length` elements.
+
+    Returns the index of the valid value before each gap, and of the one after it. Gaps at either end of a series are
+    omitted, since they cannot be interpolated.
+    """
     changes = np.flatnonzero(np.diff(is_missing, prepend=np.False_, append=np.False_))
     before = changes[::2] - 1
     after = changes[1::2]
@@ -110,7 +130,7 @@ def _find_gaps(is_missing: Array, length: int) -> tuple[Array, Array]:
     return before[is_inside], after[is_inside]
 
 
-_KNOWN: Final = (0, 1, 2.5, 3, 7, 8)
+_EXAMPLE_COORDINATES: Final = (0, 1, 2.5, 3, 7, 8)
 
 
 def _interpolation_example(original: Original, block: Array) -> Example:
@@ -118,7 +138,7 @@ def _interpolation_example(original: Original, block: Array) -> Example:
     dtype = {"dtype": np.dtype(float)} if "dtype" in inspect.signature(original).parameters else {}
     return example(
         block,
-        np.array(_KNOWN),
+        np.array(_EXAMPLE_COORDINATES),
         np.array([-1, 0.3, 2.5, 4.1]),
         interp_func=find_function("xarray:ScipyInterpolator"),
         interp_kwargs={"method": "linear"},
@@ -130,7 +150,9 @@ def _interpolation_example(original: Original, block: Array) -> Example:
 def _gaps_example(_: Original, block: Array) -> Example:
     interpolator = importlib.import_module(_XARRAY).NumpyInterpolator
     values = np.where(block > 2, np.nan, block.astype(float))
-    return example(values, np.array(_KNOWN), interpolator=interpolator, dtypes="d", options={"method": "linear"})
+    return example(
+        values, np.array(_EXAMPLE_COORDINATES), interpolator=interpolator, dtypes="d", options={"method": "linear"}
+    )
 
 
 pure(_XARRAY, "_interpnd", Rule(interpolate, _interpolation_example))

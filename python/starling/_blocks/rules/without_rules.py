@@ -1,6 +1,7 @@
-"""The records of functions of arrays that have no rule, and no related one. A record lets their tasks be fused.
+"""Registers array functions as pure, which allows their tasks to be fused.
 
-None changes an array that it gets, or has another effect.
+A pure function does not modify its arguments and has no other side effects. The functions here have no *rule* (a native
+implementation). A function that is related to one with a rule is registered in the module of that rule instead.
 """
 
 from __future__ import annotations
@@ -9,6 +10,10 @@ from starling._blocks.rules.declaring import pure
 
 
 def _all_pure(module: str, names: str, positional_max: int | None = None) -> None:
+    """Registers the functions in `names`, which are separated by spaces.
+
+    A call with more than `positional_max` positional arguments may still modify an array, since one may be `out`.
+    """
     for name in names.split():
         pure(module, name, positional_max=positional_max)
 
@@ -19,7 +24,7 @@ _all_pure(
     "sort std tile tril triu var vstack nanstd nanvar",
 )
 _all_pure("numpy", "moveaxis roll searchsorted swapaxes", positional_max=3)
-# Their second argument is an output, or `copy`.
+# The second parameter of these functions is `out` or `copy`, and either can make them write to an existing array.
 _all_pure("numpy", "fix isneginf isposinf nan_to_num", positional_max=1)
 _all_pure(
     "numpy.fft", "fft fft2 fftn hfft ifft ifft2 ifftn ihfft irfft irfft2 irfftn rfft rfft2 rfftn", positional_max=4
