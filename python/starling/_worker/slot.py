@@ -76,6 +76,8 @@ _SLOT_FRAME_KINDS: Final = (wire.HELLO, wire.CANCEL, wire.INPUT, wire.INPUTS, wi
 _IMPORT_SECONDS_MIN: Final = 0.05
 _OPEN_INPUTS_MAX: Final = 32
 """The number of a task's inputs that may keep a descriptor open until they are loaded."""
+_FLAGS_OFFSET: Final = 2
+"""The position of the flags byte in the header of a serialized call. See `_protocol/call_format.py`."""
 
 
 class Slot:
@@ -94,14 +96,16 @@ class Slot:
         self._lender: Lender | None = None
         self._session: Session | None = None
         self._client: Client | None = None
-        # The node queues the next tasks here while one is running. The shared memory arrives before the span pipe.
+        # The node queues the next tasks here while one is running.
         self._prefetch: PrefetchBuffer | None = None
+        # The buffer needs two file descriptors. That of its shared memory arrives first, and is kept here until that of
+        # its pipe follows.
         self._prefetch_memory = -1
         self._poller = select.poll()
         self._profiles: socket.socket | None = None
         # The modules that the running tasks use, by thread id.
         self._uses: dict[int, list[importer.Use]] = {}
-        # The numbers of the last task that has reported a step and of that step, by thread id.
+        # The last step that each thread has reported, as (task number, step number), by thread id.
         self._steps: dict[int, tuple[int, int]] = {}
         self._hello: dict[str, Any] = {}
         self._process_number: int | None = None
@@ -126,7 +130,7 @@ class Slot:
             else:
                 return
         if self.turns is not None:
-            # A prefetched task has started the threads.
+            # If a prefetched task has started the threads, `_run` has not ended that task's turn.
             self.turns.end()
         self._threads.serve_on_main_thread()
 
@@ -161,7 +165,8 @@ class Slot:
                 frame = wire.with_flag(frame, wire.OUTDATED_FORK)
             self._connection.write(frame, descriptor)
         finally:
-            # Only now: if the next task crashed the process before that report, this one would run again.
+            # The turn ends only after the result is sent. Otherwise the next task could crash the process first, and
+            # this one would have to run again.
             if self.turns is not None:
                 self.turns.end()
 
@@ -249,10 +254,10 @@ class Slot:
         try:
             if self.turns is not None:
                 self.turns.begin(number)
-            flags = whole_call[2] if isinstance(whole_call, bytes) else whole_call.peek(2) or 0
+            flags = whole_call[_FLAGS_OFFSET] if isinstance(whole_call, bytes) else whole_call.peek(_FLAGS_OFFSET) or 0
             if flags & call_bundles.HAS_BUNDLE and (attachment := call_bundles.attachment_of(call, inputs)):
                 bundle = received_bundles.resolve(attachment.encoded)
-                if bundle.environment is not None and "first_number" not in self._hello:
+                if bundle.environment is not None and not self._is_environment_child:
                     if attachment.input_index is not None:
                         inputs[attachment.input_index] = bundle.encoded
                     return self._environment_processes().run(bundle, attachment.sets_up, number, call, inputs)
@@ -263,11 +268,11 @@ class Slot:
                 recording = _recording_class()(whole_call)
             if flags & call_bundles.SETS_UP:
                 with outdated_forks.SetUpWatch():
-                    return _run(number, call, inputs, thread, recording)
+                    return _execute_call(number, call, inputs, thread, recording)
             if plugin_host.observers and (key := task_keys.observed_key(whole_call)) is not None:
                 with plugin_host.observed(key):
-                    return _run(number, call, inputs, thread, recording)
-            return _run(number, call, inputs, thread, recording)
+                    return _execute_call(number, call, inputs, thread, recording)
+            return _execute_call(number, call, inputs, thread, recording)
         except unneeded.TaskUnneeded:
             return unneeded_frame(number), -1
         except BaseException as error:
@@ -310,26 +315,41 @@ class Slot:
             event_socket.flush()
 
     @property
+    def _is_environment_child(self) -> bool:
+        """True if another slot has started this process, to run tasks in a client's own Python environment."""
+        # Only a parent slot adds this field to the handshake. See `environment_processes.py`.
+        return "first_number" in self._hello
+
+    @property
     def memory_share(self) -> float:
         """This process's share of its worker's memory limit, in bytes."""
         return (self.worker.memory_limit or math.inf) / max(1, self.worker.nthreads)
 
     @property
     def node_knows_overlap(self) -> bool:
-        """A node before protocol 13 takes a task that waits for a store as one that has seceded."""
+        """True if the node can tell a task that waits for an object store from one that has called `secede`.
+
+        A node before protocol 13 cannot.
+        """
         return "overlaps_tasks" in self._hello
 
     def start_turns(self, turns_class: type[Turns]) -> Turns | None:
-        """From now on tasks take turns, beginning with the one on this thread. The child for an environment has none,
-        since the next task may run in another."""
-        if self.turns is None and "first_number" not in self._hello and len(self._running) == 1:
+        """Makes tasks take turns: one computes while the others wait for object stores. This thread's task goes first.
+
+        A child process for a client's environment does not use turns, since the next task may run in another child.
+        """
+        if self.turns is None and not self._is_environment_child and len(self._running) == 1:
             turns = turns_class(self._report_store_wait, self.memory_share)
             turns.begin(self._running[main_thread.task_thread()])
             self.turns = turns
         return self.turns
 
     def expect_store_waits(self) -> None:
-        """The next tasks get threads of their own to wait on, and borrow the main thread for the user's code."""
+        """Prepares for tasks that wait for object stores.
+
+        Each later task runs on a thread of its own, where it can wait without blocking the others. It still runs the
+        user's code on the main thread, which it borrows from the `Lender`.
+        """
         with self._lock:
             if self._lender is None:
                 from starling._worker.store_waits.lending import Lender
@@ -342,7 +362,10 @@ class Slot:
             self._threads.reserve_main_thread()
 
     def session(self) -> Session | None:
-        """For Starling's own requests to the cluster. `None` until the thread of a task has called this."""
+        """Returns the session through which Starling itself sends requests to the cluster.
+
+        Only a task's thread can start the session. Other threads get `None` until then, and a forked child always does.
+        """
         if task_context.is_forked:
             return None
         with self._lock:
@@ -352,7 +375,10 @@ class Slot:
         self._connection.post(kind, task, flags=wire.FOR_STORE | wire.SECEDES | wire.NOT_FOR_TASKS)
 
     def traffic_reporter(self) -> Callable[[Mapping[str, float]], None] | None:
-        """Reports counters for the job of the task on this thread. Any thread may call the result."""
+        """Returns a function that reports object store traffic, and attributes it to the job of this thread's task.
+
+        That function may be called from any thread.
+        """
         task = self._running.get(main_thread.task_thread())
         if self._process_number is None or task is None:
             return None
@@ -363,7 +389,8 @@ class Slot:
         if self._hello.get("counts_steps") and not task_context.is_forked:
             number = self._running[thread := main_thread.task_thread()]
             last_number, last_step = self._steps.get(thread, (None, 0))
-            _, step = self._steps[thread] = number, last_step + 1 if last_number == number else 0
+            step = last_step + 1 if last_number == number else 0
+            self._steps[thread] = (number, step)
             self._connection.write(
                 wire.encode_frame(ReceivedFrame(wire.STEP, 0, number, step.to_bytes(4, "little"), -1)), -1
             )
@@ -375,7 +402,10 @@ class Slot:
             events.current().report_native_calls(self._process_number, task, calls)
 
     def add_modules(self, bundle: bundle_format.Bundle) -> None:
-        """Gives the task on this thread, if any, those modules of a bundle that it has in no version."""
+        """Lets the task on this thread, if any, import the modules of a bundle.
+
+        If the task already has a module of the same name, it keeps its own version.
+        """
         if (thread := main_thread.task_thread()) in self._running:
             own = bundle_format.running.get() or bundle_format.Bundle(bundle.sender, {}, None)
             if not bundle.sources.keys() <= own.sources.keys():
@@ -393,7 +423,11 @@ class Slot:
             return self._environments
 
     def _relay(self, frame: ReceivedFrame) -> None:
-        """Passes on a frame of a child process that is a client, for which this process must be one too."""
+        """Forwards a frame from an environment's child process to the node.
+
+        Except for step reports, these frames come from a client in the child. This process then needs a client too,
+        whose reader thread passes the node's replies back.
+        """
         if frame.kind == wire.STEP:
             return self._connection.write(wire.encode_frame(frame), -1)
         self.client()
@@ -457,7 +491,7 @@ class Slot:
                 if self._environments is not None:
                     self._environments.pass_replies(replies)
                 session.handle(replies)
-                # They may hold large values.
+                # Drop the replies and the call before waiting for more frames, since they may hold large values.
                 del replies
                 call = None
         finally:
@@ -497,7 +531,7 @@ def _recording_class() -> type[Recording]:
     return Recording
 
 
-def _run(
+def _execute_call(
     number: int, call: Received, inputs: list[Received], thread: int, recording: Recording | None
 ) -> tuple[bytes, int]:
     """Runs a call on this thread. Returns the frame with its result, and the frame's descriptor."""
