@@ -1,7 +1,8 @@
-"""`OmittedCalls`: finds the calls of writers that an earlier run has made, and that this run leaves out.
+"""`OmittedCalls`: detects that a resumed run skips a write, such as `to_parquet`, that an earlier run started.
 
-A script that skips a call because its output exists may take a half-done data set for a finished one. The run is
-stopped as soon as that shows. Finished data sets that it does not write again are only listed.
+A script may skip a write because the output (the *target*) exists, although an interrupted run left it half done.
+As soon as there is evidence of that, the run stops with `ResumeError`. If the skipped write had finished, its target is
+only listed in a warning at the end of the run.
 """
 
 from __future__ import annotations
@@ -24,7 +25,11 @@ if TYPE_CHECKING:
 IS_LAZY: Final = "has a call that returns before its tasks run"
 """The flag of a target that is written with `compute=False`."""
 _FOLLOWS_PROBE: Final = "is written right after the script has tested for it, and after {} tasks"
-"""The flag of a target whose write may depend on a test such as `if not os.path.exists(...)`."""
+"""The flag of a target whose write may depend on a *probe*: an existence check such as `if not os.path.exists(...)`.
+
+It is set if no task was submitted between the probe and the write. The placeholder is the number of tasks that the run
+had submitted before the probe. Journals store this text, so it must not change.
+"""
 
 
 class OmittedCalls:
@@ -47,6 +52,7 @@ class OmittedCalls:
     def begin(self) -> None:
         for target in self._earlier_targets:
             # A remote target is recovered when its writer is called, since only the call has the credentials.
+            # If this project is a copy, a target that may belong to the original project is left alone.
             if not target.is_remote and not target.may_be_of_original:
                 target.leftovers.recover()
             if not self._job.options.resume_anyway and (target.has_unfinished_call or self._lacks_files(target)):
@@ -71,9 +77,9 @@ class OmittedCalls:
         return not _parquet_base_names(target) <= written_base_names
 
     def _find_remaining(self, earlier_targets: list[WriteTarget]) -> Iterator[WriteTarget]:
-        """Yields the targets that still have what earlier runs have written."""
+        """Yields the targets that still hold data of earlier runs: those not replaced, truncated or deleted since."""
         for earlier in earlier_targets:
-            # If this run has opened the target, that object has its present state.
+            # If this run has opened the target too, use this run's `WriteTarget`, which is up to date.
             target = self._targets.get(earlier.url, earlier)
             if target.is_recreated or target.is_truncated:
                 continue
@@ -98,7 +104,8 @@ class OmittedCalls:
     def check_call(self, target: WriteTarget) -> None:
         """Called when a writer opens a target.
 
-        A script that has looked for a half-done output, and goes on to a new one, has taken the first for finished.
+        Stops the run if the target is new, and the script has checked for a half-done target without repeating its
+        write. The script has then mistaken that target for a finished one, and moved on to its next output.
         """
         if target.earlier_calls:
             return
@@ -110,10 +117,11 @@ class OmittedCalls:
             target.set_flags(_FOLLOWS_PROBE.format(self._job.summary.tasks))
 
     def check_tasks(self) -> None:
-        """Called before tasks run.
+        """Called before tasks run. Stops the run if an existence check has made it skip a half-done write.
 
-        If the first run called the writer right after it had tested for the target, and this run submits other tasks
-        after the same test, it has skipped the call. That does not follow if the script has been edited.
+        Suppose that an earlier run checked whether a target exists, and called the writer next. If this run makes the
+        same check but submits other tasks next, it has skipped the write. An edited script may do things in another
+        order, so it is exempt.
         """
         if self._job.is_edited:
             return
@@ -124,7 +132,10 @@ class OmittedCalls:
                 _refuse_half_done([target.url])
 
     def check_reads(self, urls: Collection[str]) -> None:
-        """Stops a run that reads the files of a call that it has not made. An uninterrupted run would not find them."""
+        """Stops the run if it reads files of a half-done write that it has not repeated.
+
+        Only an earlier run has written these files, so a run from scratch would not find them at this point.
+        """
         for target in self._find_unfinished():
             if not target.call_count and not target.pending_call and _has_file_of_earlier_call(urls, target):
                 _refuse_half_done([target.url])
@@ -132,7 +143,8 @@ class OmittedCalls:
     def check_finish(self) -> None:
         """Called at the end of the run. Only then is it clear that the script does not complete a half-done output."""
         unfinished = [target.url for target in self._find_unfinished()]
-        # With a new target, the script wants other outputs now, as in a folder that is named after the time.
+        # If this run has written to a new target, the script may no longer need the half-done ones. For example, the
+        # name of its output folder may contain a timestamp.
         if not self._has_new_target:
             seen = [url for url in unfinished if url in self._read_by_script or self._job.script.has_probed(url)]
             _refuse_half_done(seen)
@@ -143,7 +155,10 @@ class OmittedCalls:
         self._warn_of_remote_lazy_calls()
 
     def _warn_of_remote_lazy_calls(self) -> None:
-        """Nothing shows whether these targets are complete, since a listing needs the credentials of their calls."""
+        """Warns of remote writes with `compute=False` that this run has not repeated.
+
+        We cannot check whether they are complete: listing the files needs the credentials passed to the writer.
+        """
         urls = []
         for target in self._find_remaining(self._earlier_targets):
             if target.is_remote and self._omits_lazy_call(target):
@@ -168,16 +183,17 @@ def _relocate(job: JournalRun, url: str) -> str:
 def _has_file_of_earlier_call(urls: Collection[str], target: WriteTarget) -> bool:
     prefix = f"{target.url}/"
     parquet_names = _parquet_base_names(target)
-    older_than_job = set()
+    preexisting_files = set()
     if target.earlier_calls:
-        older_than_job = set(target.earlier_calls[0].details.get("base", ()))
+        # For `to_parquet`, "base" lists files that were in the folder before the call, so the job did not create them.
+        preexisting_files = set(target.earlier_calls[0].details.get("base", ()))
     for url in urls:
         if not url.startswith(prefix):
             continue
         name = url.removeprefix(prefix)
         if name in target.earlier_files:
             return True
-        if posixpath.basename(name) in parquet_names and name not in older_than_job:
+        if posixpath.basename(name) in parquet_names and name not in preexisting_files:
             return True
     return False
 
