@@ -39,10 +39,17 @@ def start(session: Session, call: PickledCall, workers: Iterable[str] | None, **
     all_workers = session.rpc("workers")
     compatible = [worker["address"] for worker in all_workers if versions.has_same_python(worker)]
     tasks: dict[str, Task] = {}
-    call = session.code.embed(call, bool(options.get("sets_up"))), call[1]
-    for name in compatible if workers is None else [workers] if isinstance(workers, str) else workers:
+    # The call bypasses the scheduler, so it must carry the user's modules itself.
+    buffers = session.code.embed(call, sets_up=bool(options.get("sets_up")))
+    _, inputs = call
+    call = (buffers, inputs)
+    if workers is None:
+        workers = compatible
+    elif isinstance(workers, str):
+        workers = [workers]
+    for name in workers:
         named = addresses.select(all_workers, [name])
-        if address := next((it["address"] for it in named if versions.has_same_python(it)), None):
+        if address := next((worker["address"] for worker in named if versions.has_same_python(worker)), None):
             tasks[name] = session.run_on("run", call, {"workers": [address], **options})
         elif named:
             tasks[name] = session.failed("run", Failure(errors.OTHER, versions.python_mismatch_message(named[0])))
@@ -78,4 +85,5 @@ def results(session: Session, tasks: dict[str, Task], on_error: str = "raise") -
 def keep(tasks: dict[str, Task]) -> None:
     """Keeps the tasks returned by :func:`start` alive until they complete."""
     for task in tasks.values():
+        # A task with a callback stays referenced until it completes, so an empty callback is enough.
         call_when_done(task, lambda: None)

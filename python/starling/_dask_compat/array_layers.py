@@ -12,7 +12,7 @@ from starling import _fallbacks
 
 
 class ArrayLayer(NamedTuple):
-    """An array whose blocks are NumPy's. An unknown length is NaN."""
+    """The metadata of a Dask array whose blocks are NumPy arrays. An axis of unknown length has the length NaN."""
 
     shape: tuple[int, ...]
     chunks: tuple[int, ...]
@@ -23,24 +23,26 @@ class ArrayLayer(NamedTuple):
 
     @property
     def block_bytes(self) -> float:
-        """Infinite if it is not known."""
+        """The size of the largest block, or infinity if the shape is unknown or the dtype holds Python objects."""
         nbytes: float = math.prod(self.chunks) * self.dtype.itemsize
         return math.inf if math.isnan(sum(self.shape)) or self.dtype.hasobject else nbytes
 
     @property
     def block_counts(self) -> list[int]:
-        """Along each axis; at least so many, if the blocks differ."""
+        """The number of blocks along each axis. It is a lower bound if the blocks differ in size."""
         axes = zip(self.shape, self.chunks, strict=True)
         return [math.ceil(length / chunk) if chunk > 0 and length > 0 else 1 for length, chunk in axes]
 
 
 def merge_layers(collections: Iterable[Any]) -> HighLevelGraph:
-    """The graph of those collections that have layers."""
+    """Merges the `HighLevelGraph`s of the collections into one. Collections without such a graph are skipped."""
     layers: dict[Any, Any] = {}
     dependencies: dict[Any, Any] = {}
     for collection in collections:
-        # An expression would build all its tasks.
-        graph = None if hasattr(type(collection), "expr") else collection.__dask_graph__()
+        # For a collection that is backed by an expression, `__dask_graph__` would materialize all tasks.
+        if hasattr(type(collection), "expr"):
+            continue
+        graph = collection.__dask_graph__()
         if isinstance(graph, HighLevelGraph):
             layers.update(graph.layers)
             dependencies.update(graph.dependencies)
@@ -48,7 +50,7 @@ def merge_layers(collections: Iterable[Any]) -> HighLevelGraph:
 
 
 def find_arrays(graph: Any) -> dict[Hashable, ArrayLayer]:
-    """Those of a graph or an expression, by their names."""
+    """Returns the arrays in a `HighLevelGraph`, or in an expression that wraps such graphs, by layer name."""
     with _fallbacks.optional("the shapes of arrays"):
         return _find_arrays(graph)
     return {}
@@ -57,12 +59,16 @@ def find_arrays(graph: Any) -> dict[Hashable, ArrayLayer]:
 def _find_arrays(graph: Any) -> dict[Hashable, ArrayLayer]:
     arrays: dict[Hashable, ArrayLayer] = {}
     if not isinstance(graph, HighLevelGraph):
-        for operand in graph.operands if "HLG" in type(graph).__name__ else ():
-            arrays |= _find_arrays(operand)
+        # Dask wraps a `HighLevelGraph` in expressions such as `HLGExpr`, which may be nested.
+        if "HLG" in type(graph).__name__:
+            for operand in graph.operands:
+                arrays |= _find_arrays(operand)
         return arrays
-    described = {name: layer.collection_annotations for name, layer in graph.layers.items()}
-    for name, facts in described.items():
-        if facts and facts.get("chunk_type") == "numpy.ndarray":
-            is_derived = any(map(described.get, graph.dependencies.get(name, ())))
-            arrays[name] = ArrayLayer(facts["shape"], facts["chunksize"], facts["dtype"], is_derived)
+    # Only a layer that is the output of a collection has these annotations.
+    metadata_by_layer = {name: layer.collection_annotations for name, layer in graph.layers.items()}
+    for name, metadata in metadata_by_layer.items():
+        if metadata and metadata.get("chunk_type") == "numpy.ndarray":
+            input_layers = graph.dependencies.get(name, ())
+            is_derived = any(map(metadata_by_layer.get, input_layers))
+            arrays[name] = ArrayLayer(metadata["shape"], metadata["chunksize"], metadata["dtype"], is_derived)
     return arrays

@@ -1,8 +1,10 @@
-"""Notices that a worker's copy of a local file differs from the one for which its read was planned.
+"""Detects that a local file has a different size on a worker than on the client that planned its read.
 
-Each task that reads a local file carries the size that the client saw, in a form that earlier releases ignore. A read
-of byte ranges or row groups fails on a shorter file. Any other difference goes to the clients as a warning, which only
-the client that has planned the read shows, and only if it is on another machine: a file may grow while it is read.
+Each task that reads a local file carries the *planned size*, which the client saw, in a form that earlier releases
+ignore. A read of byte ranges or row groups fails if the worker's file is shorter.
+
+The worker reports any other difference to all clients. Only the client that planned the read shows a warning, and only
+if it runs on another machine than the worker. On the same machine both see the same file, which may simply have grown.
 """
 
 from __future__ import annotations
@@ -19,7 +21,8 @@ from typing import Any, Final, NamedTuple
 from starling._dask_compat import patching
 
 _SIZE: Final = "_starling_size"
-"""The attribute of an `OpenFile` or a fragment, and the key of a Parquet part, with the planned size."""
+"""The name under which the planned size is stored: as an attribute of fsspec's `OpenFile` or Dask's `FragmentWrapper`,
+or as a key in the dict that describes a part of a Parquet read."""
 _SIZED_PLAN: Final = "_starling_plan"
 _PLANNED_MAX: Final = 500_000
 
@@ -45,7 +48,10 @@ class Difference(NamedTuple):
         )
 
     def warning_here(self) -> str | None:
-        """`None` if the read is another client's, or the worker has read this machine's own file."""
+        """Returns the warning that this client should show.
+
+        Returns `None` if another client planned the read, or if the worker runs on this machine.
+        """
         host = os.uname().nodename
         if hash((self.path, self.planned_bytes)) not in _planned or (self.host, self.boot_id) == (host, _boot_id()):
             return None
@@ -54,7 +60,7 @@ class Difference(NamedTuple):
 
 @functools.cache
 def install() -> None:
-    """In clients and in workers, since a task may be a client too."""
+    """Patches Dask and fsspec to record and check sizes. Workers need both halves too, since a task may plan reads."""
     patching.attach("open_file_size", _create_open_file)
     patching.attach("open_file_pickle", _pickle_open_file)
     patching.attach("open_file_check", _enter_open_file)
@@ -74,7 +80,7 @@ def _boot_id() -> str:
 
 
 def _size_of(path: object) -> int | None:
-    """`None` unless it is a regular file. The reader reports a missing one in its own way."""
+    """Returns the size of a regular file, or else `None`. A missing file is left for the actual read to report."""
     try:
         stat = os.stat(path) if isinstance(path, str) else None
     except (OSError, ValueError):
@@ -91,7 +97,7 @@ def _note_planned(path: str, size: int | None) -> int | None:
 
 
 def _is_local(filesystem: Any) -> bool:
-    """For a file system of fsspec or of PyArrow. A subclass may keep its files elsewhere."""
+    """True for the `LocalFileSystem` of fsspec or PyArrow, but not for subclasses, whose files may not be local."""
     kind = type(filesystem)
     if kind.__name__ == "ArrowFSWrapper":
         return _is_local(filesystem.fs)
@@ -110,7 +116,7 @@ def _check(path: str, planned: int | None, *, is_part: bool) -> None:
             "all machines, or read it again if it has changed"
         )
     if is_worker and send_to_clients is not None:
-        # Each task reports it, since it may be another client's.
+        # Every task reports the difference again, since the tasks that read this file may belong to different clients.
         send_to_clients(Difference(path, planned, found, host, _boot_id()))
 
 
@@ -131,10 +137,14 @@ def _create_open_file(original: Callable[..., None], file: Any, *args: Any, **kw
 
 def _pickle_open_file(original: Callable[[Any], tuple[Any, ...]], file: Any) -> tuple[Any, ...]:
     if _SIZE not in vars(file):
-        # It is from before the first client, or from a task.
+        # The `OpenFile` has no size yet if it was created in a task, or before the first client installed the patches.
         _measure(file)
-    reduced, size = original(file), _note_planned(file.path, vars(file)[_SIZE])
-    return reduced if size is None or len(reduced) > 2 else (*reduced, {_SIZE: size})
+    reduced = original(file)
+    size = _note_planned(file.path, vars(file)[_SIZE])
+    # The third item of a `__reduce__` tuple is the object's state. The size goes there, unless that item is in use.
+    if size is None or len(reduced) > 2:
+        return reduced
+    return (*reduced, {_SIZE: size})
 
 
 def _enter_open_file(original: Callable[[Any], Any], file: Any) -> Any:
@@ -143,10 +153,11 @@ def _enter_open_file(original: Callable[[Any], Any], file: Any) -> Any:
 
 
 def check_range(file: Any, end: int) -> None:
-    """For a read of a part of an `OpenFile`, up to the byte `end`."""
+    """Checks the size of an `OpenFile` before a task reads a byte range that ends at the offset `end`."""
     planned = getattr(file, _SIZE, None)
     if planned is not None:
-        # A file that was measured only when it was pickled may have shrunk before.
+        # `end` can exceed `planned`: the size may have been taken only at pickling, and the file may have shrunk since
+        # Dask chose the ranges.
         _check(file.path, max(planned, end), is_part=True)
 
 
@@ -165,13 +176,16 @@ def _read_avro_range(original: Callable[..., Any], file: Any, *args: Any) -> Any
 # Parquet.
 
 
-def _names_file(part: Any) -> bool:
-    """Another engine's parts may have any form."""
+def _has_file_path(part: Any) -> bool:
+    """True if a part has the form `{"piece": (path, ...)}`. A custom Parquet engine may use any other form."""
     return type(part) is dict and type(part.get("piece")) is tuple and type(part["piece"][0]) is str
 
 
 def _add_sizes_to_plans(original: Any) -> None:
-    """`_plan` is a property or a cached one, depending on Dask's release."""
+    """Replaces `ReadParquetFSSpec._plan` by a property that adds the file sizes to Dask's plan.
+
+    `original` is a `property` or a `cached_property`, depending on Dask's release. Calling `__get__` works for both.
+    """
     read_class = sys.modules["dask.dataframe.dask_expr.io.parquet"].ReadParquetFSSpec
 
     def plan_with_sizes(read: Any) -> Any:
@@ -198,7 +212,10 @@ class _Dataset:
 
 @functools.lru_cache(maxsize=8)
 def _with_sizes(dataset: _Dataset) -> dict[str, Any]:
-    """A copy of the plan, since Dask names a read after its own."""
+    """Returns a copy of the plan in which each part has the size of its file.
+
+    Dask's own plan must stay unchanged, since the name (the token) of the read depends on it.
+    """
     if dataset.plan["empty"] or not _is_local(dataset.info["fs"]):
         return dataset.plan
     size_of = functools.cache(_size_of)
@@ -206,7 +223,7 @@ def _with_sizes(dataset: _Dataset) -> dict[str, Any]:
     def with_size(part: Any) -> Any:
         if isinstance(part, list):
             return list(map(with_size, part))
-        if not _names_file(part):
+        if not _has_file_path(part):
             return part
         path = part["piece"][0]
         return {**part, _SIZE: _note_planned(path, size_of(path))}
@@ -215,16 +232,17 @@ def _with_sizes(dataset: _Dataset) -> dict[str, Any]:
 
 
 def without_size(part: dict[str, Any]) -> dict[str, Any]:
-    """The part as Dask has planned it, which is how the journals of all releases know it."""
+    """Returns the part without the planned size, so that its fingerprint in a journal is the same in all releases."""
     return {key: value for key, value in part.items() if key != _SIZE}
 
 
 def check_parquet_parts(filesystem: Any, parts: Any) -> None:
-    """For the argument of one task."""
+    """Checks the sizes of the files that one task reads. `parts` is a single part or a list of parts."""
     if _is_local(filesystem):
-        for part in filter(_names_file, parts if isinstance(parts, list) else [parts]):
+        for part in filter(_has_file_path, parts if isinstance(parts, list) else [parts]):
             piece = part["piece"]
-            path, row_groups = piece[0], piece[1] if len(piece) > 1 else None
+            path = piece[0]
+            row_groups = piece[1] if len(piece) > 1 else None
             _check(path, part.get(_SIZE), is_part=row_groups not in (None, [None]))
 
 
@@ -240,7 +258,10 @@ def _pickle_fragment(original: Callable[[Any], tuple[Any, ...]], wrapper: Any) -
         path = wrapper._fragment_packed[1]
         vars(wrapper)[_SIZE] = _note_planned(path, _size_of(path))
     size = vars(wrapper).get(_SIZE)
-    return reduced if size is None or len(reduced) > 2 else (*reduced, {_SIZE: size})
+    # As in `_pickle_open_file`, the size travels as the object's state.
+    if size is None or len(reduced) > 2:
+        return reduced
+    return (*reduced, {_SIZE: size})
 
 
 def _unpack_fragment(original: Callable[[Any], None], wrapper: Any) -> None:

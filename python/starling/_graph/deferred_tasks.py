@@ -1,4 +1,9 @@
-"""Makes the outcome of a deferral into tasks that its placeholders can take over. See `_core/deferral.py`."""
+"""Submits tasks from a background thread, so that the caller gets its futures at once.
+
+The thread is called a *deferral*. Until it has submitted the real tasks, the futures refer to *placeholders*, each of
+which then takes over one real task. This module provides these tasks, even if the submission fails. For the
+mechanism, see `_core/deferral.py`.
+"""
 
 from __future__ import annotations
 
@@ -20,8 +25,13 @@ if TYPE_CHECKING:
 
 
 def can_defer(client: Client) -> bool:
-    """False in a task, where only the task's own thread can yield its slot while it waits, in `atexit` handlers, which
-    cannot start threads, and if a journal forbids it."""
+    """True if the caller may start a deferral. It may not:
+
+    - in an `atexit` handler, which cannot start threads;
+    - if the job's journal forbids it;
+    - if too many deferrals are running, or from within another deferral;
+    - in a task, since only the task's own thread can give up its worker slot while it waits.
+    """
     deferrals = client._session.deferrals
     if not threading.main_thread().is_alive() or not client._journal().allows_deferral:
         return False
@@ -36,9 +46,12 @@ def defer(
     is_write: bool = False,
     held: Iterable[Task] = (),
 ) -> list[Task]:
-    """Returns a placeholder for each key. `submit` runs on another thread, and returns their tasks, which it must not
-    have registered under keys that others can find. Its exception becomes that of the placeholders. For the options,
-    see `Deferrals.start`."""
+    """Calls `submit` on a background thread, and at once returns a placeholder for each key.
+
+    `submit` returns the real task for each key. It must not register these tasks under keys that other code can look
+    up, since the placeholders take them over. If `submit` raises, the placeholders fail with its exception.
+    For the options, see `Deferrals.start`.
+    """
     session = client._session
 
     def run(deferral: Deferral) -> list[Task]:
@@ -49,7 +62,8 @@ def defer(
                 raise
             except Exception as error:
                 deferral.mark_tasks()
-                # The tasks that raise the error must not keep those in its frames.
+                # The failing tasks keep the error alive. Clear the local variables in its traceback, which would
+                # otherwise keep other tasks alive too.
                 traceback.clear_frames(error.__traceback__)
                 tasks = [] if deferral.is_abandoned else _submit_failures(client, error, len(keys))
         with deferral.interruptible():
@@ -63,18 +77,29 @@ def defer(
 
 
 def _make_exclusive(client: Client, tasks: Sequence[Task], deferral: Deferral) -> list[Task]:
-    """Replaces each task that the program or another placeholder has by one that copies its output."""
-    seen, exclusive = set[Task](), []
+    """Replaces each shared task by a new one with the same result, since a placeholder needs a task of its own.
+
+    A task is shared if it occurs earlier in the list, or if it is older than the deferral, so the program may hold it.
+    """
+    seen: set[Task] = set()
+    exclusive: list[Task] = []
     for task in tasks:
         is_shared = task in seen or task.serial < deferral.first_serial
         seen.add(task)
-        copy = client.submit(operator.getitem, (Future(task, client),), 0, pure=False) if is_shared else None
-        exclusive.append(task if copy is None else copy._task)
+        if is_shared:
+            # `getitem((x,), 0)` serves as the identity function.
+            copy = client.submit(operator.getitem, (Future(task, client),), 0, pure=False)
+            exclusive.append(copy._task)
+        else:
+            exclusive.append(task)
     return exclusive
 
 
 def _submit_failures(client: Client, error: Exception, count: int) -> list[Task]:
-    """Tasks that raise the error. The cluster has to know them, or their dependents would get another error."""
+    """Submits `count` tasks that raise `error`.
+
+    Failing the placeholders only in the client is not enough: their dependents would then fail with a different error.
+    """
 
     # A nested function is pickled by value, so workers of every release can run it.
     def fail(error: Exception) -> None:
@@ -83,6 +108,7 @@ def _submit_failures(client: Client, error: Exception, count: int) -> list[Task]
     try:
         tasks = [client.submit(fail, error, pure=False)._task for _ in range(count)]
     except Exception:
+        # The error may be impossible to pickle, so send only its type's name and its message.
         error = StarlingError(f"{type(error).__name__}: {error}")
         tasks = [client.submit(fail, error, pure=False)._task for _ in range(count)]
     if isinstance(error, FutureCancelledError):

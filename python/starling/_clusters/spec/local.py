@@ -1,4 +1,4 @@
-"""Clusters of specifications on this machine: `SubprocessCluster`, and `LocalCluster` with custom workers."""
+"""Local clusters that are built on `SpecCluster`: `SubprocessCluster`, and `LocalCluster` with custom workers."""
 
 from __future__ import annotations
 
@@ -53,7 +53,8 @@ class SpecLocalCluster(SpecCluster, LocalCluster):  # type: ignore[misc]
         cores = _os.cpu_count()
         count = n_workers if n_workers is not None else max(1, cores // (threads_per_worker or cores))
         threads = threads_per_worker or (max(1, cores // count) if count else 1)
-        network = {"interface": interface} if interface else {"host": next(filter(None, (host, ip)), "127.0.0.1")}
+        host = host or ip or "127.0.0.1"
+        network = {"interface": interface} if interface else {"host": host}
         scheduler = {**network, "port": scheduler_port or 0, "dashboard_address": dashboard_address}
         scheduler |= {name: options[name] for name in ("dashboard", "secret_file") if name in options}
         options.pop("dashboard", None)
@@ -79,16 +80,20 @@ class SpecLocalCluster(SpecCluster, LocalCluster):  # type: ignore[misc]
         return None
 
     def _import_script(self) -> None:
-        """Does nothing: each `Nanny` has done this."""
+        """Does nothing, since each `Nanny` makes its own processes import the user's script when it starts."""
 
 
 def _is_set(name: str, value: object) -> bool:
+    """True if a worker option has a value. `None` means the default, except for `memory_limit`: there, no limit."""
     return value is not None or name == "memory_limit"
 
 
 @functools.cache
 def variant_of(kind: type[LocalCluster]) -> type[LocalCluster]:
-    """The class of a `LocalCluster` with specifications. A library's subclass keeps its methods."""
+    """Returns a subclass of `kind` that is also a `SpecLocalCluster`.
+
+    If `kind` is a library's subclass of `LocalCluster`, it is the first base class, so its methods take precedence.
+    """
     if issubclass(kind, SpecLocalCluster):
         return kind
     return type(kind.__name__, (SpecLocalCluster,) if kind is LocalCluster else (kind, SpecLocalCluster), {})

@@ -85,6 +85,7 @@ def _elementwise(translate: Translator, expr: Expr, function: Callable[..., Colu
     for frame, operand in non_scalars:
         require(frame.is_aligned_with(first) and operand.ndim == expr.ndim, _ALIGNMENT)
         require(expr.ndim == 1 or labels_of(operand._meta) == labels_of(expr._meta), "alignment by column names")
+    # A scalar has no relation and only one column, which is broadcast to each column of the other operands.
     columns = (
         try_translate(function, *(frame.columns[i if frame.relation else 0] for frame in frames))
         for i in range(len(first.columns))
@@ -181,11 +182,12 @@ def _map(translate: Translator, expr: Expr) -> Frame:
     require(is_lookup and not has_journal(), no_rule("Map"))
     require_real_name(translate, expr)
     frame = translate(expr.frame)
-    # The tasks of an earlier step go on with its distinct values.
+    # If a Python step computes the column, decline. That step's tasks then apply the dict too, to its distinct values.
     require(not translate.python_steps.producer(frame, frame.columns[0]), no_rule("Map"))
     require(isinstance(frame.columns[0], Column), no_rule("Map"))
     result = operators.look_up(table, require_column(frame.columns[0]))
-    # Dask chooses how to hash a key by its `meta`.
+    # The result may become the key of a shuffle. Dask hashes a key according to its dtype in `meta`, so the real dtype
+    # must be of the same kind.
     declared = Kind.STRING if expr._meta.dtype == object else kind_of(expr._meta.dtype)
     require(result.kind is declared, no_rule("Map"))
     return replace(frame, columns=(result,))
@@ -232,7 +234,8 @@ def _method(translate: Translator, expr: Expr) -> Frame:
     if step := translate.python_steps.producer(frame, frame.columns[0]):
         if expr.attr == "total_seconds" and operation_of(step.expr) == "Sub" and len(step.operands) == 2:
             return replace(frame, columns=(try_translate(accessors.seconds_between, *step.operands),))
-        # The same tasks go on with the distinct values, and a later step needs no stage of its own.
+        # If the earlier step runs on distinct values, decline, so that its tasks also apply this method to them. With
+        # SQL in between, a later Python step would need another round trip from the engine to Python.
         require(
             step.evaluation is not Evaluation.DISTINCT_VALUES, f"{expr.accessor}.{expr.attr} after a step in Python"
         )
@@ -267,7 +270,8 @@ def _convert_strings(translate: Translator, expr: Expr) -> Frame:
             value = value.converted
         if not isinstance(value, Column) or value.kind is not Kind.STRING:
             return value
-        # Before the conversion a missing string is NaN, which `!=` selects, and afterwards NA, which it does not.
+        # The conversion turns a missing string from NaN into NA. A filter with `!=` keeps NaN but drops NA, so the
+        # result depends on whether Dask's optimizer moves the filter before the conversion.
         if not same_dtype(source_dtype, dtype) and translate.may_move_filter_before(expr):
             return NEEDS_OPTIMIZER
         return replace(value, dtype=dtype)
@@ -307,8 +311,9 @@ def _assigned_column(translate: Translator, frame: Frame, value: Any) -> Value:
     scalar = require_column(operand.columns[0])
     require(scalar.has_fixed_dtype, "a column of a reduction that may be missing")
     require(scalar.constant is not None or scalar.kind in NUMBERS, f"a column of a reduction of {scalar.dtype}")
-    row = Column("", np.dtype(int))
-    dtype = dtype_in_pandas(lambda series, item: series.to_frame().assign(new=item).new, row, scalar)
+    # To learn the dtype of the new column, pandas assigns the scalar to a dummy frame of one row.
+    dummy_column = Column("", np.dtype(int))
+    dtype = dtype_in_pandas(lambda series, item: series.to_frame().assign(new=item).new, dummy_column, scalar)
     scalar = cast(scalar, dtype) if scalar.kind in NUMBERS else scalar
     require(scalar.kind is Kind.STRING or same_dtype(scalar.dtype, dtype), f"a constant column of {dtype}")
     return Column(scalar.sql, dtype, scalar.may_be_null, scalar.may_be_nan)
