@@ -278,7 +278,7 @@ class FinishingCalls:
                 return True
             for worker in {call.worker for call in calls}:
                 has_resources = any(call.has_resources for call in calls if call.worker == worker)
-                # Work is waiting if the worker has at least `limit` ready tasks: more than its free slots can take.
+                # The count includes running tasks. So work waits if it exceeds the slots that finishing calls leave.
                 limit = max(free_slots[worker], 0) + 1
                 if has_resources:
                     # Even a single ready task may need the resources that a call holds.

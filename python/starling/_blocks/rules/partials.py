@@ -82,8 +82,8 @@ class Stack:
     def _narrow_counts(self) -> list[Block]:
         """Returns the blocks to add up.
 
-        If all of them are counts that are stored as `uint8` or `uint16`, they are cast to a dtype that is just large
-        enough for their sum. Otherwise they are unchanged.
+        If all of them are counts that are stored as `uint8` or `uint16`, they are cast to one of these if their sum
+        fits, and otherwise to the blocks' dtype. Other blocks are unchanged.
         """
         counts = []
         for block in map(lazy.narrow_of, self._blocks):
