@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -11,6 +12,7 @@ from dask.core import flatten
 
 from starling import _passes
 from starling._core.session import Session
+from starling._fallbacks import Attempt
 from starling._protocol import serialization
 from starling._resume.fingerprints import identity
 from starling._resume.fingerprints.describing import NOT_A_TASK, Describer
@@ -82,11 +84,17 @@ def compute_frames(job: JournalRun, session: Session, roots: list[Any], compute:
 
     A query may partition its rows differently in each run, so only its whole result can be reused.
     """
-    try:
-        key, file_stamps = _find_result_key(job, session, roots)
-    except Exception:
+    result_key = None
+    attempt = Attempt("the reuse of whole results of data frames")
+    # A long chain of operations may be too deep to hash.
+    with attempt, contextlib.suppress(NotResumableError, RecursionError):
+        result_key = _find_result_key(job, session, roots)
+    if result_key is None:
         # The computation reports what is wrong with the expressions. Its Python tasks may still be resumed.
-        return compute()
+        results = compute()
+        attempt.report_failure()
+        return results
+    key, file_stamps = result_key
     job.check_environment()
     if (saved := job.contents.values.get(key)) is not None:
         _, storage = saved.decode()

@@ -664,6 +664,22 @@ def test_a_result_of_the_engine_is_reused_whole_until_its_file_changes(
 
 
 @pytest.mark.full_program
+def test_a_failure_to_hash_a_query_warns_unless_the_query_fails_too(
+    run: Runs, warned: Callable[[], list[str]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rows = dd.from_pandas(pd.DataFrame({"x": [0, 1]}), 1)
+    # The data of `from_pandas` is declined.
+    assert run(lambda client: rows.x.sum().compute()) == 1
+    monkeypatch.setattr("starling._resume.whole_results._ExpressionHasher", None)
+    with pytest.raises(ZeroDivisionError):
+        run(lambda client: rows.x.map(lambda x: 1 // int(x), meta=("x", int)).compute())
+    assert not warned()
+    assert run(lambda client: rows.x.max().compute()) == 1
+    (text,) = warned()
+    assert "the reuse of whole results" in text
+
+
+@pytest.mark.full_program
 @pytest.mark.linux_only
 def test_a_job_survives_three_kills_of_all_its_processes(tmp_path: Path) -> None:
     resume_kills.check("futures", 0, tmp_path / "killed", resume_kills.run_unbroken("futures", tmp_path / "unbroken"))

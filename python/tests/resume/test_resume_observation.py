@@ -88,6 +88,27 @@ def test_a_generated_job_keeps_the_promise(seed: int, tmp_path: Path) -> None:
     resume_programs.check(seed, tmp_path)
 
 
+def test_a_task_runs_again_if_the_files_of_its_raster_are_unknown(job: Job) -> None:
+    source = """
+from starling._resume.observing.libraries import _report_sidecars
+class Raster:
+    mode = "r"
+    files = property(lambda self: [b"\\xff".decode()])
+def f(): _report_sidecars(Raster())
+"""
+    assert [job.run(by_value(source)), job.run(by_value(source))] == [([None], 1)] * 2
+
+
+def test_an_empty_mode_gives_the_error_of_the_library(job: Job) -> None:
+    source = """
+from starling._dask_compat.patches.journal import Opens
+from starling._resume.observing.libraries import _observed_opener
+def f(): _observed_opener(open, Opens("file", has_mode=True))(path, "")
+"""
+    with pytest.raises(ValueError, match="mode"):
+        job.run(by_value(source))
+
+
 NATIVE_FILES = {
     "h5py": ("with h5py.File(path, 'w') as file: file['v'] = V", "h5py.File(path)['v'][()]"),
     "netCDF4": ("with netCDF4.Dataset(path, 'w') as file: file.v = V", "netCDF4._netCDF4.Dataset(path).v"),

@@ -5,7 +5,6 @@ To observe another library, add its functions to `OPENERS` in `_dask_compat/patc
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import glob
 import os
@@ -123,10 +122,15 @@ def _observed_opener(function: Callable[..., Any], opens: Opens) -> Callable[...
 
 def _report_sidecars(dataset: Any) -> None:
     """Reports the other files that GDAL reads for a dataset, such as masks and the sources of a virtual raster."""
-    # The user's call has succeeded, and must not fail because its result cannot list its files.
-    with contextlib.suppress(Exception):
-        if not this_thread.is_busy and dataset.mode == "r":
-            observing(_report_files, dataset.files, "r")
+    if this_thread.is_busy or getattr(dataset, "mode", None) != "r":
+        return
+    try:
+        paths = dataset.files
+    except Exception:
+        # The user's call has succeeded, and must not fail here. But a later run would miss a change of these files.
+        observing(observer.report, "refuse", "opens a raster whose files cannot be listed")
+    else:
+        observing(_report_files, paths, "r")
 
 
 def _report_files(frame: types.FrameType, source: Any, mode: str) -> None:
@@ -149,7 +153,7 @@ def _report_files(frame: types.FrameType, source: Any, mode: str) -> None:
         if mode == WRITES_FOLDER:
             observer.report(frame, "refuse", "writes a dataset with PyArrow, whose files are unknown")
         elif not mode.startswith("r") or "+" in mode:
-            operation = Operation.WRITE if mode[0] in "wx" else Operation.UPDATE
+            operation = Operation.WRITE if mode.startswith(("w", "x")) else Operation.UPDATE
             report_path(frame, "write", path, operation)
         elif "*" in path and not os.path.exists(path):
             _report_pattern(frame, path)
