@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 from starling._core import open_clients
 from starling._core.context_values import setting
 from starling._dask_compat import dask_array, import_hooks, patching, releases
+from starling._dask_compat.switches import Switch
 from starling._shuffle import p2p
 
 if TYPE_CHECKING:
@@ -66,7 +67,7 @@ def _rechunk_in_one_stage(original: Callable[..., Array], /, *args: Any, **kwarg
     call = inspect.signature(original).bind(*args, **kwargs)
     if p2p.is_chosen("p2p", call.arguments.get("method"), p2p.RECHUNK_METHOD):
         call.arguments["method"] = "tasks"
-    if not patching.find_problem("rechunk_stage"):
+    if not patching.find_problem("rechunk_stage") and not Switch.USE_EXCHANGES.is_off():
         # Dask adds stages to keep the number of its tasks for pieces below a threshold. An exchange has no such tasks.
         without_threshold = call.arguments | {"threshold": math.inf}
         with setting(_is_single_stage, True), contextlib.suppress(UnevenChunksError):

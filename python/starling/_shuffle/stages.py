@@ -20,6 +20,7 @@ from starling._core.task import FINISHED
 from starling._core.task import Task as ClusterTask
 from starling._dask_compat.exchange import bundle_of
 from starling._dask_compat.graphs import Alias, DataNode, GraphNode, Task, dependents_of, reachable
+from starling._fallbacks import DELIBERATE, Failure
 from starling._graph import repetition
 from starling._graph.culling import cull_tasks
 from starling._graph.deferred_tasks import can_defer, defer
@@ -123,6 +124,10 @@ class StagedGraph:
         """False if nobody can wait for results, so that :meth:`compute` must not be called."""
         self._has_results = False
         """True once the client has asked for the results of a stage."""
+        self._has_failed_task = False
+        """True if the results of a stage have raised an error."""
+        self._complete_nodes: Mapping[Key, GraphNode] = {}
+        """A copy of the nodes from the last time at which the planner was not halfway through a rewrite."""
         # Futures that the graph refers to are treated like the tasks of an earlier stage.
         look_up_futures(graph, target)
         graph.earlier = graph.existing
@@ -144,11 +149,15 @@ class StagedGraph:
         dependents.
         """
         self.update({task.key: task for task in tasks})
+        self._complete_nodes = dict(self._nodes)
         futures = self._submit_stage([task.key for task in tasks], held_back)
         self._has_results = True
         try:
             results: list[Any] = self._target.client.gather(futures, asynchronous=False)  # type: ignore[attr-defined]
             return results
+        except Exception:
+            self._has_failed_task = True
+            raise
         finally:
             for future in futures:
                 future.release()
@@ -241,16 +250,14 @@ class StagedGraph:
         """
         graph = self._graph
         try:
-            try:
-                with deferral.interruptible():
-                    planner.run()
-            except Exception:
-                # A task that has failed is in `earlier`, and passes its error on to the futures.
-                deferral.mark_tasks()
+            failure = self._run_planner(planner, deferral)
             if deferral.is_abandoned:
                 return []
             futures = self._submit(graph)
             _drop_tasks(graph)
+            # Only now is it clear that the graph was not at fault, for example with a task that cannot be pickled.
+            if failure is not None:
+                failure.report()
             if restart_graph is not None and self._has_results:
                 with deferral.interruptible():
                     wait_for(list(futures.values()), timeout=None, count=1)
@@ -263,6 +270,22 @@ class StagedGraph:
             _drop_tasks(graph)
             if restart_graph is not None:
                 _drop_tasks(restart_graph)
+
+    def _run_planner(self, planner: ShufflePlanner, deferral: Deferral) -> Failure | None:
+        """Leaves a graph that can be submitted, also after an error. Returns the planner's own failure, if any."""
+        self._complete_nodes = dict(self._nodes)
+        try:
+            with deferral.interruptible():
+                planner.run()
+        except Exception as error:
+            deferral.mark_tasks()
+            # The planner may have replaced only some of a shuffle's tasks.
+            self._nodes.clear()
+            self._nodes.update(self._complete_nodes)
+            # A task that has failed is in `earlier`, and passes its error on to the futures.
+            if not self._has_failed_task and not isinstance(error, DELIBERATE):
+                return Failure.of("the planning of shuffles", error)
+        return None
 
     def _submit_stage(self, keys: list[Key], held_back: Collection[Key] | None) -> list[Future]:
         """Submits the keys, and retains the outputs of this stage that later ones need. See :meth:`compute`."""

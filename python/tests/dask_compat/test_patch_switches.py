@@ -126,6 +126,14 @@ def test_a_skipped_patch_leaves_the_call_to_the_original(monkeypatch, tmp_path_f
         program(tmp_path_factory.mktemp("patched"))
 
 
+@pytest.mark.usefixtures("default_scheduler")
+def test_without_exchanges_a_rechunk_has_the_stages_of_dask():
+    array = da.ones((100, 100), chunks=(1, 100))
+    with dask.config.set({"starling.skip-passes": "use_exchanges"}):
+        # A single stage would have a task for each of the 10,000 pieces.
+        assert len(array.rechunk((100, 1)).dask) < 5000
+
+
 def describe_worker():
     import dask.bag.core
 

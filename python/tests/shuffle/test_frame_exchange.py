@@ -7,6 +7,7 @@ import collections
 import os
 import time
 import warnings
+from unittest.mock import Mock
 
 import dask
 import dask.dataframe as dd
@@ -20,6 +21,7 @@ from waiting import until
 
 from starling import Client, Event, fire_and_forget, futures_of, wait
 from starling._core.session import Session
+from starling._dask_compat.expressions import InternalsChanged
 from starling._frames.settings import find_outdated_package
 from starling._graph import snapshot
 from starling._shuffle import stages
@@ -149,6 +151,21 @@ def test_many_divisions_are_sent_once(monkeypatch):
 
 
 @needs_expressions
+def test_without_exchanges_the_divisions_are_not_shared(monkeypatch):
+    monkeypatch.setattr("starling._shuffle.frames.divisions._DIVISIONS_MIN", 4)
+    with dask.config.set({"starling.skip-passes": "use_exchanges"}):
+        graph = convert_legacy_graph(table().set_index("key", divisions=[0, 8, 88, 4800]).optimize().dask)
+    assert not any(isinstance(getattr(node, "value", None), pd.Series) for node in graph.values())
+
+
+@pytest.mark.parametrize(("error", "warning_count"), [(InternalsChanged, 0), (AttributeError, 1)])
+def test_an_unexpected_error_of_the_self_check_warns(warned, monkeypatch, error, warning_count):
+    monkeypatch.setattr("starling._shuffle.frames.tasks._build_tasks", Mock(side_effect=error))
+    assert not _agrees_with_dask.__wrapped__()
+    assert len(warned()) == warning_count
+
+
+@needs_expressions
 def test_a_merge_on_columns_sends_no_labels(monkeypatch):
     drops_labels, exchange_layer = {}, FrameShuffle.exchange_layer
 
@@ -211,6 +228,22 @@ def test_a_deferred_shuffle_starts_over_if_its_sizes_keep_the_scheduler_from_rep
     rows = table().shuffle("key")
     with pytest.warns(RuntimeWarning, match="the computation starts over"):
         assert len(client.compute(rows.map_partitions(fail_once, meta=rows._meta)).result()) == ROWS * SOURCES
+
+
+@pytest.mark.parametrize("step", ["_build_sample_tasks", "read_layer"])
+def test_a_deferred_shuffle_warns_of_its_planners_error_and_gives_all_rows(client, deferred, warned, monkeypatch, step):
+    """`read_layer` fails halfway through a rewrite, when the writes have been replaced."""
+    run = planning.ShufflePlanner.run
+
+    def run_with_broken_step(planner):
+        monkeypatch.setattr(planning, step, None)
+        run(planner)
+
+    monkeypatch.setattr(planning.ShufflePlanner, "run", run_with_broken_step)
+    rows = client.compute(table().shuffle("key")).result()
+    assert sorted(rows.id) == list(range(ROWS * SOURCES))
+    (text,) = warned()
+    assert "the planning of shuffles" in text
 
 
 def test_a_deferred_shuffle_runs_each_function_once_if_it_is_fired_or_fails(client, deferred, tmp_path):

@@ -12,6 +12,7 @@ import pytest
 from frame_sources import edge_case_table
 from pandas.testing import assert_frame_equal
 
+from starling._dask_compat.expressions import AssignPartitioningIndex
 from starling._dask_compat.graphs import Lowered, Task, TaskRef
 from starling._frames import shuffle
 from starling._frames.checks import self_checks
@@ -132,6 +133,36 @@ def test_keys_are_hashed_as_by_dask(shape):
         assert task.func is hashing.assign_targets
         actual = task({(expr.frame._name, 0): frame})
         assert_frame_equal(actual, expr.operation(frame, *expr.operands[1:]), check_exact=True)
+
+
+def hash_keys_directly(frame, keys):
+    """Returns the function that the pass leaves in the tasks that assign the targets."""
+    operation = AssignPartitioningIndex.operation
+    graph = {}
+    for number in range(32):
+        key = ("assign", number)
+        graph[key] = Task(key, operation, TaskRef(("rows", number)), keys, "_partitions", 32, frame[:0], False)
+    return hashing.hash_directly(Lowered(graph, [], {}, []))["assign", 0].func
+
+
+def test_a_failure_of_direct_hashing_is_left_to_the_pass_to_report(monkeypatch):
+    monkeypatch.setattr(hashing, "partitioning_index", None)
+    with pytest.raises(TypeError, match="not callable"):
+        hash_keys_directly(pd.DataFrame({"k": [1]}), ["k"])
+
+
+@pytest.mark.parametrize(
+    ("frame", "keys"),
+    [
+        (pd.DataFrame({"k": [1]}), []),
+        (pd.DataFrame([[1, 2]], columns=["k", "k"]), ["k"]),
+        (pd.DataFrame({("k", "a"): [1], ("k", "b"): [2]}), ["k"]),
+        (pd.DataFrame({"k": [1]}, index=pd.interval_range(0, 1)), ["k"]),
+    ],
+    ids=["no keys", "repeated name", "two levels", "index of intervals"],
+)
+def test_direct_hashing_declines_odd_frames(frame, keys):
+    assert hash_keys_directly(frame, keys) is AssignPartitioningIndex.operation
 
 
 def write_of(frame, count, **options):

@@ -9,6 +9,7 @@ from dask.delayed import delayed
 
 from starling._dask_compat.expressions import DelayedExpr, SetPartitionsPreSetIndex, is_missing
 from starling._dask_compat.releases import schedules_expressions
+from starling._dask_compat.switches import Switch
 from starling._frames.checks.self_checks import find_signature_change
 from starling._frames.expressions import Expr, is_expr, walk
 
@@ -19,6 +20,8 @@ _DIVISIONS_MIN: Final = 2048
 def share_divisions(original: Callable[[Expr], Expr], sort: Expr) -> Expr:
     """Wraps the lowering of `sort_values` and `set_index`."""
     lowered = original(sort)
+    if Switch.USE_EXCHANGES.is_off():
+        return lowered
     has_dask_changed = find_signature_change("_SetPartitionsPreSetIndex") or find_signature_change("_DelayedExpr")
     if has_dask_changed or is_missing(DelayedExpr) or not schedules_expressions():
         return lowered

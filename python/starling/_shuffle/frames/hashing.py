@@ -50,20 +50,28 @@ def _replace_tasks(tasks: list[Task]) -> list[Task] | None:
 
 def _find_casts(task: Task) -> _Casts | None:
     """Returns the casts for Dask's task, or None unless `assign_targets` gives the same result for a few rows."""
+    _, key_names, target_column, _, meta, is_by_index = task.args
+    if type(meta) is not pd.DataFrame or not isinstance(key_names, list) or is_by_index or task.kwargs:
+        return None
+    if not key_names or not all(_is_key_column(name, meta) for name in key_names):
+        return None
     try:
-        _, key_names, target_column, _, meta, is_by_index = task.args
-        if type(meta) is not pd.DataFrame or not isinstance(key_names, list) or is_by_index or task.kwargs:
-            return None
-        if not all(type(name) is str and name in meta.columns and name != meta.index.name for name in key_names):
-            return None
-        casts = tuple((name, _has_numbers(meta[name].dtype)) for name in key_names)
         rows = meta_nonempty(meta)
         expected = task.func(rows, key_names, target_column, _CHECK_TARGET_COUNT, meta, False)
-        actual = assign_targets(rows, casts, _CHECK_TARGET_COUNT)
-        return casts if actual.equals(expected) else None
-    except Exception:
-        # Dask has changed, or will report the error itself.
+    except (NotImplementedError, TypeError, ValueError):
+        # Dask cannot build or hash example rows for some dtypes and indexes, such as an `IntervalIndex`.
         return None
+    casts = tuple((name, _has_numbers(meta[name].dtype)) for name in key_names)
+    actual = assign_targets(rows, casts, _CHECK_TARGET_COUNT)
+    return casts if actual.equals(expected) else None
+
+
+def _is_key_column(name: object, meta: pd.DataFrame) -> bool:
+    """True if the name selects exactly one column, and not the index."""
+    if type(name) is not str or name not in meta.columns or name == meta.index.name:
+        return False
+    # A repeated name, or the first level of a `MultiIndex`, selects a frame.
+    return isinstance(meta[name], pd.Series)
 
 
 def _has_numbers(dtype: object) -> bool:

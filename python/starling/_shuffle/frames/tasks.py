@@ -19,6 +19,7 @@ import dask.core
 import numpy as np
 import pandas as pd
 
+from starling import _fallbacks
 from starling._dask_compat.exchange import exchange_tasks, unfused_task
 from starling._dask_compat.expressions import (
     InternalsChanged,
@@ -264,16 +265,17 @@ def shuffle_layer(original: Callable[..., Any], expr: Expr, *unknown_args: Any) 
 @functools.cache
 def _agrees_with_dask() -> bool:
     """A self-check: shuffles a few rows with both implementations, and compares the results."""
-    try:
-        change = self_checks.find_signature_change("TaskShuffle")
-        if change:
-            raise InternalsChanged(change)
-        with self_checks.probing("TaskShuffle"):
-            _compare_example_shuffle()
-    except Exception as error:
-        logger.info("shuffles use Dask's own tasks: %s", error)
-        return False
-    return True
+    with _fallbacks.optional("the exchanges of data frames"):
+        try:
+            change = self_checks.find_signature_change("TaskShuffle")
+            if change:
+                raise InternalsChanged(change)
+            with self_checks.probing("TaskShuffle"):
+                _compare_example_shuffle()
+            return True
+        except InternalsChanged as error:
+            logger.info("shuffles use Dask's own tasks: %s", error)
+    return False
 
 
 def _compare_example_shuffle() -> None:
