@@ -173,7 +173,7 @@ def make_feeder(client: Client, roots: list[Expr], options: Mapping[str, Any]) -
         if any(operation_of(expr) == "FromMapProjectable" for expr in walk(roots)) and may_feed(roots):
             from starling._frames.run.fed_reads import ReadFeeder
 
-            return ReadFeeder(client, CostModel(settings.nbytes_min))
+            return ReadFeeder(client, CostModel(settings.nbytes_min), fallback.warn_changed)
     return None
 
 

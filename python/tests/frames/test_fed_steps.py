@@ -12,9 +12,12 @@ import pyarrow.parquet as pq
 import pytest
 from frame_comparison import strict_difference
 
+from starling import NativeWarning
+from starling._dask_compat.frames import csv_read_of
 from starling._frames import settings
 from starling._frames.checks import pandas_quirks
 from starling._frames.compute import outcomes
+from starling._frames.explain import fallback
 from starling._frames.plan import feeding
 from starling._frames.run import fed_reads
 
@@ -99,6 +102,14 @@ def assert_same_files(write, tmp_path):
 def test_the_engine_parses_few_columns_of_csv_for_a_step(text, fed_files, name):
     assert_as_dask(STEPS[name](text))
     assert fed_files == ["0.csv", "1.csv", "2.csv"]
+
+
+def test_an_unknown_structure_of_the_reading_tasks_warns(text, fed_files, monkeypatch):
+    monkeypatch.setattr(fallback, "_warned", set())
+    monkeypatch.setattr(fed_reads, "csv_read_of", lambda function, calls: csv_read_of(None, calls))
+    with pytest.warns(NativeWarning, match="the tasks of read_csv has an unknown structure"):
+        assert_as_dask(STEPS["describe"](text))
+    assert not fed_files
 
 
 @pytest.mark.parametrize("name", STEPS)

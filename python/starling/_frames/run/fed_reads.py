@@ -9,7 +9,7 @@ file, only the read is repeated.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 import dask.core
@@ -47,9 +47,11 @@ _QUERIES_PER_THREAD: Final = 2
 class ReadFeeder:
     """Feeds the CSV reads of one blocking computation, and holds the stored rows until :meth:`release`."""
 
-    def __init__(self, client: Client, costs: CostModel) -> None:
+    def __init__(self, client: Client, costs: CostModel, warn_changed: Callable[[list[str]], None]) -> None:
+        """`warn_changed` gets the changes in Dask that keep the engine from a read."""
         self._client = client
         self._costs = costs
+        self._warn_changed = warn_changed
         self._stored: list[Future] = []
         self._stored_bytes = 0
 
@@ -61,8 +63,11 @@ class ReadFeeder:
         for calls in group_calls(readers.values()):
             try:
                 replacements |= self._feed_calls(calls)
-            except (Decline, InternalsChanged, OSError) as decline:
+            except (Decline, OSError) as decline:
                 note_decline(str(decline))
+            except InternalsChanged as change:
+                note_decline(str(change))
+                self._warn_changed([str(change)])
         if not replacements:
             return lowered.graph
         fed_readers = {key: replace_calls(node, replacements) for key, node in readers.items()}
