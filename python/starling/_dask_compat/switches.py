@@ -26,6 +26,7 @@ class Switch(enum.Enum):
     CACHE_NUMBA_KERNELS = "cache_numba_kernels"
     MAP_BAGS_DIRECTLY = "map_bags_directly"
     OPEN_NETCDF_LAZILY = "open_netcdf_lazily"
+    SHARE_ARRAYS = "share_arrays"
     SHARE_STORES = "share_stores"
     OMIT_SIZE_REQUESTS = "omit_size_requests"
     OVERLAP_IO = "overlap_io"

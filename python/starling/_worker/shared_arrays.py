@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from starling._dask_compat.private_members import numpy_c_api
+from starling._dask_compat.switches import Switch
 from starling._protocol import array_pickles, main_thread, oom, wire
 from starling._protocol.wire import Buffer
 from starling._worker import heap
@@ -42,7 +43,7 @@ class SharedArrays:
     def share(self, pieces: Sequence[Buffer]) -> tuple[Sequence[int], int]:
         """Like :func:`wire.share`, for a result to which the caller has no other reference."""
         nbytes = wire.nbytes(pieces)
-        if nbytes < _SEGMENT_BYTES_MIN or self._library is None:
+        if nbytes < _SEGMENT_BYTES_MIN or Switch.SHARE_ARRAYS.is_off() or self._library is None:
             return wire.share(pieces)
         largest = max(pieces, key=len)
         if nbytes - len(largest) < wire.SHARED_MIN and (descriptor := self._detach(largest)) >= 0:

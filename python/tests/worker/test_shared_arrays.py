@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import dask
 import numpy as np
 import pytest
 from waiting import until
@@ -152,6 +153,15 @@ def test_borrowed_segments_count_toward_the_limit() -> None:
 def test_an_environment_variable_disables_shared_arrays(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("STARLING_SHARED_ARRAYS", "0")
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
+        assert client.submit(lambda array: segment_of(array + 1), client.submit(make, 1)).result() == 0
+
+
+def test_skipping_all_passes_disables_shared_arrays() -> None:
+    with dask.config.set({"starling.skip-passes": "all"}):
+        client = Client(n_workers=1, threads_per_worker=1, set_as_default=False)
+    with client:
+        # Only a process that has imported Dask sees its settings.
+        client.submit(dask.is_dask_collection, 1).result()
         assert client.submit(lambda array: segment_of(array + 1), client.submit(make, 1)).result() == 0
 
 

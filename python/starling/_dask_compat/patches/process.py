@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from starling._dask_compat.patches.row import Patch
+from starling._dask_compat.switches import Switch
 
 FORWARDED_FUNCTIONS: Final = {
     "default_client": "default_client",
@@ -136,7 +137,10 @@ ROWS: Final[dict[str, Patch]] = {
         applied_by="property_locks",
     ),
     "numpy_allocator": Patch(
-        "numpy:ndarray", "allocates large arrays in shared memory in workers", applied_by="_worker"
+        "numpy:ndarray",
+        "allocates large arrays in shared memory in workers",
+        applied_by="_worker",
+        switch=Switch.SHARE_ARRAYS,
     ),
     "import_finder": _finder("applies patches when a package is imported", "import_hooks"),
     "source_recorder": _finder("records the user's modules as they are imported", "_code"),
