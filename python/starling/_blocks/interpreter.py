@@ -16,6 +16,7 @@ from starling._blocks.rules import storage
 from starling._blocks.selections.pushing import push_selections
 from starling._dask_compat.foreign_sources import is_foreign_source
 from starling._dask_compat.known_functions import Access, Role, record_of
+from starling._fallbacks import Attempt
 from starling._protocol import unneeded
 from starling._protocol.task_keys import step_reporter
 
@@ -27,12 +28,14 @@ def interpret(stored: StoredProgram, values: Sequence[object]) -> object:
     """The pickles of `run_program` name this function."""
     program, values = push_selections(Program.load(stored), values)
     dispatcher = Dispatcher(program.size_min, program.compares)
+    prefetch = Attempt("the prefetching of chunks")
     try:
         with task_fetcher():
-            _announce_reads(program, values)
+            _announce_reads(program, values, prefetch)
             registers = _run_calls(program, values, dispatcher)
     finally:
         report_counts(dispatcher.counts)
+    prefetch.report_failure()
     results = []
     for register in program.results:
         result = None if register == NO_RESULT else registers[register]
@@ -105,7 +108,7 @@ def _may_have_effect(call: Call, registers: Sequence[object]) -> bool:
     return record is not None and record.access is Access.WRITES
 
 
-def _announce_reads(program: Program, values: Sequence[object]) -> None:
+def _announce_reads(program: Program, values: Sequence[object], attempt: Attempt) -> None:
     """Lets the reads whose arguments are known be fetched ahead."""
     reads = []
     for call in program.calls:
@@ -123,5 +126,5 @@ def _announce_reads(program: Program, values: Sequence[object]) -> None:
     for call in reads:
         args, _ = call.arguments(values)
         source = id(args[0])
-        if source not in skipped_sources and not storage.announce(*args):
+        if source not in skipped_sources and not storage.announce(args, attempt):
             skipped_sources.add(source)

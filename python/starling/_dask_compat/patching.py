@@ -408,6 +408,11 @@ def _replace_code(function: types.FunctionType, decorator: Decorator) -> None:
     vars(function)["__wrapped__"] = original
 
 
+def is_forwarding_frame(frame: types.FrameType) -> bool:
+    """True for the frame of a function that is patched in place. It has its library's globals, but none of its code."""
+    return frame.f_code is _call_wrapper.__code__
+
+
 def _call_wrapper(*args: Any, _starling_wrapper: Callable[..., Any], **kwargs: Any) -> Any:
     """Runs with the globals of another module, and so uses none."""
     return _starling_wrapper(*args, **kwargs)

@@ -10,7 +10,7 @@ import math
 import pickle
 import re
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from starling import _fallbacks
@@ -43,6 +43,13 @@ class RemoteAccess(NamedTuple):
     """That of a file. It tells the host of a web server."""
 
 
+class Classification(NamedTuple):
+    access: RemoteAccess | None
+    """`None` if the call must keep its slot."""
+    failure: _fallbacks.Failure | None = None
+    """To be reported once the call has succeeded, since its arguments may be at fault."""
+
+
 class RemoteFunction(NamedTuple):
     module: str
     path: str
@@ -53,18 +60,17 @@ class RemoteFunction(NamedTuple):
     source_position: int | None = None
     """That of the argument from which it may return a block."""
 
-    def access_of(self, /, *args: object, **kwargs: object) -> RemoteAccess | None:
+    def classify_call(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Classification:
         """Like `describe`, but a call that cannot be described keeps its slot."""
         try:
-            return self.describe(*args, **kwargs)
-        except (AttributeError, LookupError, NotImplementedError, TypeError, ValueError):
-            # This release has other members, or the call itself is about to fail.
-            pass
+            return Classification(self.describe(*args, **kwargs))
+        except NotImplementedError:
+            # Zarr raises this for the shape of irregular chunks, and Dask for a region that it cannot fuse.
+            return Classification(None)
         except _fallbacks.DELIBERATE:
             raise
         except Exception as error:
-            _fallbacks.Failure.of(f"the classification of calls of {self.path}", error).report()
-        return None
+            return Classification(None, _fallbacks.Failure.of(f"the classification of calls of {self.path}", error))
 
 
 def is_remote(source: Any) -> bool:
@@ -138,6 +144,9 @@ def _selected_bytes(array: Any, index: object) -> int:
     """At least the size of `array[index]`."""
     items = index if isinstance(index, tuple) else (index,)
     lengths = list(array.shape)
+    # With an ellipsis, the position of an item is not its axis.
+    if any(item is Ellipsis for item in items):
+        items = ()
     for axis, item in enumerate(item for item in items if item is not None):
         if isinstance(item, slice):
             lengths[axis] = len(range(*item.indices(lengths[axis])))
@@ -147,14 +156,21 @@ def _selected_bytes(array: Any, index: object) -> int:
 
 
 def describe_write_block(
-    x: Any, out: Any, index: Any, region: object, lock: object, return_stored: bool, load_stored: bool
+    x: Any, out: Any, index: Any, region: object, lock: object, return_stored: bool, load_stored: bool | None = None
 ) -> RemoteAccess | None:
+    if load_stored is None:
+        # Dask 2025.1 passes no region, so the last arguments have other meanings.
+        return None
     if lock or class_name(x) != "numpy.ndarray" or class_name(out) != "zarr.Array":
         return None
     if not is_remote(out.store) or repeat_for(out) is Repeat.NOTHING:
         return None
-    if region:
+    if region and index:
         index = sys.modules["dask.array.core"].fuse_slice(region, index)
+    elif region:
+        index = region
+    if type(index) is not tuple or len(index) != len(out.shape) or not all(type(item) is slice for item in index):
+        return None
     # A write to a part of an object reads it first, and would lose what another task writes meanwhile.
     for item, length, object_length in zip(index, out.shape, out.shards or out.chunks, strict=True):
         start, stop, step = item.indices(length)
@@ -168,7 +184,7 @@ def describe_read_bytes(lazy_file: Any, off: int, bs: int | None, delimiter: obj
     if class_name(lazy_file) != "fsspec.OpenFile" or not is_remote(lazy_file.fs):
         return None
     # A file that is read in blocks also reads ahead.
-    read_ahead = getattr(lazy_file.fs, "default_block_size", 0) if off else 0
+    read_ahead = (getattr(lazy_file.fs, "default_block_size", None) or 0) if off else 0
     return RemoteAccess(lazy_file.fs, bs or 0, pending_bytes=(bs or 0) + read_ahead, path=lazy_file.path)
 
 

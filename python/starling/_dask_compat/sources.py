@@ -71,9 +71,6 @@ def repeat_for(source: Any) -> Repeat:
     """Takes a file system, a file, a store, a stored array, or any other object."""
     try:
         return _classify(source)
-    except AttributeError:
-        # This release of its library has other members.
-        pass
     except _fallbacks.DELIBERATE:
         raise
     except Exception as error:

@@ -32,7 +32,7 @@ import pytest
 import s3fs
 import xarray as xr
 import zarr
-from block_runs import ANY_SIZE, rewrite
+from block_runs import ANY_SIZE, compute, load_kernels, rewrite
 from careless_functions import ReusingSource
 from dask._task_spec import Task
 from dask.dataframe.io.csv import _write_csv
@@ -41,6 +41,7 @@ from slow_store import CREDENTIAL, SlowStore, s3_options
 from waiting import until
 
 from starling import Client, get_client, get_worker, native_calls
+from starling._dask_compat.remote_access import describe_read_block, describe_write_block
 from starling._protocol import main_thread
 from starling._resume.dask_io import write_hooks
 from starling._worker.stalled_requests import hedging
@@ -156,6 +157,38 @@ def test_reads_overlap_with_one_request_each_and_the_users_function_does_not(sto
     assert [request.method for request in store.requests] == ["GET"] * 16
 
 
+def test_a_failed_prefetch_is_reported_unless_a_read_fails_too(warned, store, monkeypatch):
+    load_kernels()
+    monkeypatch.setattr("starling._blocks.chunks.zarr.reading.ZarrReader.announce", None)
+    # Each task has two reads.
+    total = da.from_zarr(open_array(store), name="left") + da.from_zarr(open_array(store), name="right")
+    (store.folder / "data/x/c/3/0").write_bytes(b"damaged")
+    with pytest.raises(RuntimeError, match="decompression"):
+        compute(total.blocks[3])
+    assert not warned()
+    np.testing.assert_array_equal(compute(total.blocks[0])[0], 2 * VALUES[:1])
+    (text,) = warned()
+    assert "the prefetching of chunks" in text
+
+
+@pytest.mark.parametrize(
+    ("block", "index", "region"),
+    [
+        (VALUES[0], (slice(0, 400),), (3, slice(None))),
+        (VALUES[:1], (slice(0, 1),), None),
+        (VALUES[:1], slice(0, 1), None),
+        (VALUES[:1], None, (slice(0, 1),)),
+        (VALUES, ..., None),
+    ],
+)
+def test_an_unusual_index_of_a_write_is_declined(store, block, index, region):
+    assert describe_write_block(block, open_array(store), index, region, False, False, False) is None
+
+
+def test_a_read_with_an_ellipsis_counts_as_one_of_the_whole_array(store):
+    assert describe_read_block(open_array(store), (..., 0, 0)).block_bytes == VALUES.nbytes
+
+
 def icechunk_job(store):
     repository = icechunk.Repository.create(icechunk.local_filesystem_storage(str(store.folder / "data/ice")))
     session = repository.writable_session("main")
@@ -190,6 +223,34 @@ def geotiff_job(store):
     return da.concatenate(scenes)
 
 
+def odc_job(store):
+    """One band, with a GeoTIFF for each time."""
+    import rasterio
+    from odc import loader
+    from odc.geo.geobox import GeoBox, GeoboxTiles
+
+    scenes = np.split(VALUES, 8)
+    grid = GeoBox((2, 400), rasterio.Affine(10, 0, 0, 0, -10, 20), "EPSG:3857")
+    sources = []
+    for number, scene in enumerate(scenes):
+        path = store.folder / f"data/{number}.tif"
+        with rasterio.open(path, "w", "GTiff", 400, 2, 1, "EPSG:3857", grid.affine, "float64") as file:
+            file.write(scene, 1)
+        sources.append({"v": loader.RasterSource(f"{store.url}/data/{number}.tif")})
+    dataset = loader.chunked_load(
+        load_cfg={"v": loader.RasterLoadParams("float64")},
+        template=loader.RasterGroupMetadata({("v", 1): loader.RasterBandMetadata("float64")}),
+        srcs=sources,
+        tyx_bins={(number, 0, 0): [number] for number in range(len(scenes))},
+        gbt=GeoboxTiles(grid, grid.shape),
+        tss=list(pd.date_range("2024-01-01", periods=len(scenes)).to_pydatetime()),
+        env={},
+        rdr=loader.RioDriver(),
+        chunks={},
+    )
+    return dataset.v
+
+
 def parquet_job(store):
     dd.from_array(VALUES.reshape(-1, 1), 1600, ["v"]).to_parquet(store.folder / "data/rows")
     return dd.read_parquet("s3://data/rows", storage_options=s3_options(store.url))
@@ -200,7 +261,7 @@ def csv_job(store):
     return dd.read_csv("s3://data/rows/*", storage_options=s3_options(store.url))
 
 
-@pytest.mark.parametrize("job", [icechunk_job, shards_job, netcdf_job, geotiff_job, parquet_job, csv_job])
+@pytest.mark.parametrize("job", [icechunk_job, shards_job, netcdf_job, geotiff_job, odc_job, parquet_job, csv_job])
 def test_the_reads_of_each_format_overlap(store, job):
     result = job(store)
     overlapped = expect_overlap(store)

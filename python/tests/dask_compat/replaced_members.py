@@ -23,9 +23,9 @@ PACKAGE_FOLDER = os.path.join(os.path.dirname(starling.__file__), "")
 TESTS_FOLDER = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 LIBRARIES = """
     aiohttp atexit dask.array dask.bag dask.bytes dask.dataframe distributed duckdb flox fsspec.asyn
-    fsspec.implementations.http h5netcdf h5py icechunk multiprocessing.reduction netCDF4 numbagg obstore.store pathlib
-    polars pyarrow.csv pyarrow.dataset pyarrow.feather pyarrow.fs pyarrow.json pyarrow.orc pyarrow.parquet rasterio s3fs
-    sqlite3 tables xarray zarr
+    fsspec.implementations.http h5netcdf h5py icechunk multiprocessing.reduction netCDF4 numbagg obstore.store
+    odc.loader pathlib polars pyarrow.csv pyarrow.dataset pyarrow.feather pyarrow.fs pyarrow.json pyarrow.orc
+    pyarrow.parquet rasterio s3fs sqlite3 tables xarray zarr
 """.split()  # noqa: SIM905
 STATE_OF_MODULES = ("__class__", "__loader__", "__spec__", "last_exc", "last_value", "stderr", "stdout")
 """These are no code of the package. A worker captures its output, as `sys` intends."""

@@ -22,9 +22,11 @@ import starling
 from starling import Client, OptimizationWarning, ResumeError, _passes
 from starling._dask_compat import import_hooks, lazy_tasks, numba_cache, overlap_layers, patching, sources
 from starling._dask_compat.patches import PATCHES, Patch
+from starling._dask_compat.remote_access import RemoteFunction
 from starling._graph import pipeline
 from starling._worker import input_cache
 from starling._worker.cloning.kinds import NotClonableError
+from starling._worker.store_waits import hooks as store_hooks
 
 VALUES = np.random.default_rng(0).random((600, 400))
 PASSES = _passes.GRAPH_PASSES
@@ -238,6 +240,26 @@ def test_a_source_that_cannot_be_classified_is_unknown(warned, tmp_path):
     assert sources.repeat_for(file) is sources.Repeat.NOTHING
     (text,) = warned()
     assert "the classification of fsspec.OpenFile, which has failed: TypeError" in text
+
+
+def test_a_known_source_that_lacks_a_member_warns(warned, tmp_path):
+    import fsspec
+
+    file = fsspec.open(tmp_path / "a")
+    del file.mode
+    assert sources.repeat_for(file) is sources.Repeat.NOTHING
+    (text,) = warned()
+    assert "the classification of fsspec.OpenFile, which has failed: AttributeError" in text
+
+
+def test_a_call_that_cannot_be_classified_warns_unless_it_fails_too(warned):
+    target = RemoteFunction("library", "read", describe=lambda source: source.no_such_member)
+    with pytest.raises(ValueError, match="invalid literal"):
+        store_hooks._call(target, int, "x")
+    assert not warned()
+    assert store_hooks._call(target, int, "1") == 1
+    (text,) = warned()
+    assert "the classification of calls of read, which has failed: AttributeError" in text
 
 
 def test_a_failed_patch_for_speed_does_not_fail_the_import(warned, monkeypatch, tmp_path):

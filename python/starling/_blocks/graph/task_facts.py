@@ -63,7 +63,8 @@ class TaskFacts:
 
 def _is_remote_netcdf(source: object) -> bool:
     """Starling reads its chunks itself, although the library's own read is not known to be safe to repeat."""
-    access = file_functions.GET_BLOCK.access_of(source, ())
+    # A failure is reported by the worker that reads from this source.
+    access = file_functions.GET_BLOCK.classify_call((source, ()), {}).access
     return access is not None and access.netcdf_manager is not None
 
 

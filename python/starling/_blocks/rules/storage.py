@@ -82,18 +82,25 @@ def split_decoders(args: Sequence[object]) -> tuple[Sequence[object], list[Decod
     return args, []
 
 
-def announce(*args: Any) -> bool:
-    """Announces a read to the task's fetcher. False if its source is not fetched ahead."""
+def announce(args: Sequence[Any], attempt: _fallbacks.Attempt) -> bool:
+    """Announces a read to the task's fetcher. False if its source is not fetched ahead.
+
+    An unexpected error of the announcement stays in `attempt`.
+    """
     try:
         plan = plan_read(*args)
-        if plan.chunks.is_remote:
-            plan.chunks.announce(plan.selection, plan.part)
-        return plan.chunks.is_remote
     except FutureCancelledError:
         raise
     except Exception:
-        # The read itself fails again, and then leaves it to the original.
+        # The rule of the read makes the same plan, and then declines or reports its failure.
         return False
+    if not plan.chunks.is_remote:
+        return False
+    # If the store has failed, the read asks it again.
+    with attempt, contextlib.suppress(Declined, OSError, StoreFailed):
+        plan.chunks.announce(plan.selection, plan.part)
+        return True
+    return False
 
 
 def read(_: Original, source: Any, index: Any, asarray: bool = True, lock: object = None) -> Encoded:

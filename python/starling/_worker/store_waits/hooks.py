@@ -37,9 +37,11 @@ def _write_file(target: RemoteFunction, original: Callable[..., object], /, *arg
 
 
 def _call(target: RemoteFunction, original: Callable[..., object], /, *args: object, **kwargs: object) -> object:
-    access = target.access_of(*args, **kwargs)
+    access, failure = target.classify_call(args, kwargs)
     if access is None:
         holder = [main_thread.on_main(original)(*args, **kwargs)]
+        if failure is not None:
+            failure.report()
         position = target.source_position
         if main_thread.router is not None and position is not None:
             from starling._worker.store_waits.borrowed_results import protect_block
