@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 LINTER = Path(__file__).with_name("lint_suppress.py")
 
 

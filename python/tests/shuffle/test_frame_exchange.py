@@ -407,10 +407,10 @@ def test_a_partition_that_does_not_fit_fails_after_one_attempt(set_memory, tmp_p
 
 
 def test_a_task_may_use_the_memory_that_workers_share(client):
-    target = stages.Target(client, is_local=True)
+    target = stages.TargetCluster(client, is_local=True)
     limits = [worker["memory_limit"] for worker in client.scheduler_info()["workers"].values()]
     assert stages._find_capacity(target) == (2, limits, limits[0], limits[0])
     with Client(set_as_default=False) as default, Client(default.scheduler.address, set_as_default=False) as other:
         total = pytest.approx(default.scheduler_info()["total_memory"], rel=0.01)
-        for target in (stages.Target(default, is_local=True), stages.Target(other, is_local=False)):
+        for target in (stages.TargetCluster(default, is_local=True), stages.TargetCluster(other, is_local=False)):
             assert stages._find_capacity(target).task_bytes == [total]
