@@ -23,7 +23,7 @@ from starling._clusters.deploy.program import LOCAL_DIRECTORY as LOCAL_DIRECTORY
 from starling._clusters.deploy.program import ClientProgram
 from starling._clusters.deploy.program_watch import ProgramWatch
 from starling._clusters.deploy.shared_imports import SharedImports
-from starling._core import open_clients
+from starling._core import open_clients, retirement
 from starling._core.event_loop import awaitable, blocking
 from starling._dask_hooks import dask_config
 from starling._settings import config, keywords
@@ -318,7 +318,7 @@ class LocalCluster(Cluster):
         jobs = [job for key, job in self.workers.items() if job.addresses and names & {key, job.name, job.address}]
         if not jobs:
             return
-        self._companion.session.rpc("retire_workers", workers=[job.address for job in jobs])
+        retirement.retire(self._companion.session, [job.address for job in jobs])
         if policy.minimum == policy.maximum:
             self.scale(max(0, policy.minimum - len(jobs)))
 

@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import shlex
+import signal
 import subprocess
 import sys
 import threading
@@ -147,9 +148,27 @@ def test_a_cluster_has_the_logs_of_its_nodes(cluster: LocalCluster) -> None:
 def test_a_worker_that_was_retired_by_hand_is_replaced_by_scale() -> None:
     with LocalCluster(2, 1, dashboard_address=None) as cluster, Client(cluster) as client:
         client.retire_workers(["worker-0"])
-        until(lambda: list(cluster.workers) == [1])
+        assert list(cluster.workers) == [1]
         cluster.scale(2)
         until(lambda: sorted(cluster.workers) == [1, 2])
+
+
+def test_a_worker_that_is_slow_to_leave_is_not_listed_after_its_retirement(nodes: Nodes) -> None:
+    nodes.start_worker("slow")
+    nodes.start_worker("staying")
+    with nodes.client() as client:
+        client.wait_for_workers(2)
+        slow = nodes.processes["slow"]
+        slow.send_signal(signal.SIGSTOP)
+        resumption = threading.Timer(1, slow.send_signal, [signal.SIGCONT])
+        resumption.start()
+
+        retired = client.retire_workers(names=["slow"])
+        listed = client.scheduler_info()["workers"]
+
+        resumption.join()
+        assert [worker["name"] for worker in retired.values()] == ["slow"]
+        assert [worker["name"] for worker in listed.values()] == ["staying"]
 
 
 def test_invalid_sizes_are_rejected(cluster: LocalCluster) -> None:

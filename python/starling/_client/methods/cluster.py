@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable
 from typing import Any, Final
 
 from starling._client import everywhere, user_code
-from starling._core import addresses
+from starling._core import addresses, retirement
 from starling._core.assignable import assignable_property
 from starling._core.client_base import ClientBase
 from starling._core.durations import deadline, seconds
@@ -214,8 +214,8 @@ class ClusterMethods(ClientBase):
         entries = scheduler_info.describe(self._session, self.cluster)["workers"]
         if getattr(self.cluster, "_restarts_workers", False):
             warnings.warn("inside a Dask cluster, retired workers start again: call the cluster's scale", stacklevel=3)
-        self._session.rpc("retire_workers", workers=named)
-        return {it["address"]: entries.get(it["address"], it) for it in addresses.select(all_workers, named)}
+        retired = retirement.retire(self._session, named)
+        return {it["address"]: entries.get(it["address"], it) for it in retired}
 
     @awaitable
     def who_has(self, futures: Any = None) -> dict[Any, tuple[str, ...]]:
