@@ -11,6 +11,12 @@ INHERITED_CONFIG_VARIABLE: Final = "DASK_INTERNAL_INHERIT_CONFIG"
 """The environment variable from which a new process takes Dask's settings."""
 
 
+def loaded_dask_config() -> Any:
+    """The module `dask.config`, or `None` until its import has read the settings. It adds its defaults last."""
+    module = sys.modules.get("dask.config")
+    return module if getattr(module, "defaults", None) else None
+
+
 def task_ref_class(default: type) -> Any:
     """Dask's class of references to tasks, or `default` if Dask is not imported."""
     return getattr(sys.modules.get("dask._task_spec"), "TaskRef", default)

@@ -64,7 +64,10 @@ _NETCDF_VARIABLES: Final = ("xarray.H5NetCDFArrayWrapper", "xarray.NetCDF4ArrayW
 
 def class_name(value: object) -> str:
     """The package and the name of the exact class."""
-    return f"{type(value).__module__.partition('.')[0]}.{type(value).__name__.lstrip('_')}"
+    cls = type(value)
+    # A class that `type` has made outside any module has none.
+    module = getattr(cls, "__module__", None) or ""
+    return f"{module.partition('.')[0]}.{cls.__name__.lstrip('_')}"
 
 
 def repeat_for(source: Any) -> Repeat:

@@ -12,10 +12,9 @@ import enum
 import functools
 import json
 import os
-import sys
 from typing import Final
 
-from starling._dask_compat.private_members import INHERITED_CONFIG_VARIABLE
+from starling._dask_compat.private_members import INHERITED_CONFIG_VARIABLE, loaded_dask_config
 
 SKIP_SETTING: Final = "starling.skip-passes"
 
@@ -41,8 +40,8 @@ class Switch(enum.Enum):
     def is_off(self) -> bool:
         """True if the setting has this name, or `all`. Invalid names are ignored here: a computation refuses them."""
         # A worker may not have imported Dask, or may be halfway through that import.
-        get_setting = getattr(sys.modules.get("dask.config"), "get", None)
-        setting = get_setting(SKIP_SETTING, None) if get_setting else _read_setting_of_environment()
+        config = loaded_dask_config()
+        setting = _read_setting_of_environment() if config is None else config.get(SKIP_SETTING, None)
         if not setting:
             return False
         return any(name in ("all", self.value) for name in split_names(setting))

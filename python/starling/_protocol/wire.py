@@ -403,7 +403,7 @@ def _parse_frames(data: bytes, descriptors: deque[int]) -> tuple[list[ReceivedFr
             raise ProtocolError("received a message without its shared memory descriptor")
         at = body + length
         fields = kind, flags, number, data[body:at], descriptors.popleft() if has_descriptor else -1
-        # Twice as fast as `Frame(*fields)`.
+        # Twice as fast as `ReceivedFrame(*fields)`.
         frames.append(tuple.__new__(ReceivedFrame, fields))
     return frames, at
 

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from starling._core import addresses
 from starling._dask_compat import import_hooks
-from starling._dask_compat.private_members import INHERITED_CONFIG_VARIABLE
+from starling._dask_compat.private_members import INHERITED_CONFIG_VARIABLE, loaded_dask_config
 from starling._settings.support import Support, SupportStatus
 from starling._settings.table import FURTHER_SETTINGS, RENAMED, SETTINGS
 
@@ -101,9 +101,8 @@ def own_setting(key: str) -> Any:
 def setting_without_import(key: str) -> Any:
     """The value of a key without hyphens, or `None`, for a background thread. If that imported Dask while a task does,
     both imports could fail. Until Dask is there, this sees only the environment."""
-    # The module may be halfway through its import.
-    if get := getattr(sys.modules.get("dask.config"), "get", None):
-        return get(key, None)
+    if (config := loaded_dask_config()) is not None:
+        return config.get(key, None)
     return _setting_of_environment(key)
 
 
@@ -206,9 +205,19 @@ def _inheritance(config: Any, tree: Mapping[str, Any], overrides: Mapping[str, A
 
 def _portable(tree: Mapping[Any, Any]) -> dict[Any, Any]:
     """A copy without tickets, and without objects such as clients."""
-    values = {name: os.fspath(value) if isinstance(value, os.PathLike) else value for name, value in tree.items()}
-    values = {name: _portable(value) if isinstance(value, Mapping) else value for name, value in values.items()}
+    values = {name: _portable_value(value) for name, value in tree.items()}
     return {name: value for name, value in values.items() if _is_json({name: value}) and not addresses.is_ticket(value)}
+
+
+def _portable_value(value: Any) -> Any:
+    """Converts the types that JSON lacks, and that have an equivalent there."""
+    if isinstance(value, os.PathLike):
+        return os.fspath(value)
+    if isinstance(value, Mapping):
+        return _portable(value)
+    if isinstance(value, (set, frozenset)) and all(isinstance(item, str) for item in value):
+        return sorted(value)
+    return value
 
 
 def _is_json(value: Any) -> bool:

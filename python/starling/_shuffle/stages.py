@@ -6,11 +6,12 @@ retains the outputs that later stages need.
 
 from __future__ import annotations
 
+import contextlib
 import enum
 import functools
 import sys
 import warnings
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from starling._computations.entry_points import earlier_stage
@@ -31,6 +32,7 @@ from starling._graph.submitting import register_keys
 from starling._graph.target import TargetCluster
 from starling._graph.writes import writing_keys
 from starling._shuffle.exchanges import find_exchanges
+from starling.errors import OptimizationWarning
 from starling.future import Future, wait_for
 
 if TYPE_CHECKING:
@@ -69,15 +71,19 @@ def submit_in_stages(
     is_deferred = False
     try:
         staged_graph = StagedGraph(graph, target, submit, can_wait=staging is not Staging.NONE)
-        planner = planning.ShufflePlanner(staged_graph, expression, lambda: _find_capacity(target))
-        if staging is Staging.BLOCKING:
-            planner.run()
-        elif staging is Staging.DEFERRED:
+        planner = None
+        with staged_graph.recovering_from_planner():
+            planner = planning.ShufflePlanner(staged_graph, expression, lambda: _find_capacity(target))
+            if staging is Staging.BLOCKING:
+                planner.run()
+        if staging is Staging.DEFERRED and planner is not None:
             futures = staged_graph.defer(planner)
             if futures:
                 is_deferred = True
                 return futures
-        return submit(graph)
+        futures = submit(graph)
+        staged_graph.report_planner_failure()
+        return futures
     finally:
         if not is_deferred:
             _drop_tasks(graph)
@@ -128,6 +134,7 @@ class StagedGraph:
         """True if the results of a stage have raised an error."""
         self._complete_nodes: Mapping[Key, GraphNode] = {}
         """A copy of the nodes from the last time at which the planner was not halfway through a rewrite."""
+        self._planner_failure: Failure | None = None
         # Futures that the graph refers to are treated like the tasks of an earlier stage.
         look_up_futures(graph, target)
         graph.earlier = graph.existing
@@ -140,6 +147,28 @@ class StagedGraph:
     def update(self, nodes: Mapping[Key, GraphNode]) -> None:
         """Adds or replaces nodes."""
         self._nodes.update(nodes)
+
+    @contextlib.contextmanager
+    def recovering_from_planner(self) -> Iterator[None]:
+        """Leaves a graph that can be submitted, also after an error of the block.
+
+        The planner's own error ends the block, and is kept. The error of a task is raised, and so is a deliberate one.
+        """
+        self._complete_nodes = dict(self._nodes)
+        try:
+            yield
+        except Exception as error:
+            # The planner may have replaced only some of a shuffle's tasks.
+            self._nodes.clear()
+            self._nodes.update(self._complete_nodes)
+            if self._has_failed_task or isinstance(error, DELIBERATE):
+                raise
+            self._planner_failure = Failure.of("the planning of shuffles", error)
+
+    def report_planner_failure(self) -> None:
+        """Follows the graph's submission, which shows that no task was at fault, such as one that cannot be pickled."""
+        if self._planner_failure is not None:
+            self._planner_failure.report()
 
     @earlier_stage()
     def compute(self, tasks: Sequence[Task], held_back: Collection[Key] | None = None) -> list[Any]:
@@ -250,14 +279,12 @@ class StagedGraph:
         """
         graph = self._graph
         try:
-            failure = self._run_planner(planner, deferral)
+            self._run_planner(planner, deferral)
             if deferral.is_abandoned:
                 return []
             futures = self._submit(graph)
             _drop_tasks(graph)
-            # Only now is it clear that the graph was not at fault, for example with a task that cannot be pickled.
-            if failure is not None:
-                failure.report()
+            self.report_planner_failure()
             if restart_graph is not None and self._has_results:
                 with deferral.interruptible():
                     wait_for(list(futures.values()), timeout=None, count=1)
@@ -271,21 +298,18 @@ class StagedGraph:
             if restart_graph is not None:
                 _drop_tasks(restart_graph)
 
-    def _run_planner(self, planner: ShufflePlanner, deferral: Deferral) -> Failure | None:
-        """Leaves a graph that can be submitted, also after an error. Returns the planner's own failure, if any."""
-        self._complete_nodes = dict(self._nodes)
+    def _run_planner(self, planner: ShufflePlanner, deferral: Deferral) -> None:
+        """Raises only a warning that counts as an error. The submission of the graph meets any other error again."""
         try:
-            with deferral.interruptible():
+            with self.recovering_from_planner(), deferral.interruptible():
                 planner.run()
         except Exception as error:
             deferral.mark_tasks()
-            # The planner may have replaced only some of a shuffle's tasks.
-            self._nodes.clear()
-            self._nodes.update(self._complete_nodes)
             # A task that has failed is in `earlier`, and passes its error on to the futures.
-            if not self._has_failed_task and not isinstance(error, DELIBERATE):
-                return Failure.of("the planning of shuffles", error)
-        return None
+            if isinstance(error, OptimizationWarning) and not self._has_failed_task:
+                raise
+        if self._planner_failure is not None:
+            deferral.mark_tasks()
 
     def _submit_stage(self, keys: list[Key], held_back: Collection[Key] | None) -> list[Future]:
         """Submits the keys, and retains the outputs of this stage that later ones need. See :meth:`compute`."""

@@ -174,12 +174,12 @@ assert not Switch.OVERLAP_IO.is_off()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("source", ["configuration", "environment"])
+@pytest.mark.parametrize("source", ["list", "set", "environment"])
 def test_a_worker_sees_the_switches_before_it_imports_dask(monkeypatch, source):
     settings = {}
     if source == "environment":
         monkeypatch.setenv("DASK_STARLING__SKIP_PASSES", "share_stores")
     else:
-        settings["starling.skip-passes"] = ["share_stores"]
+        settings["starling.skip-passes"] = {"share_stores"} if source == "set" else ["share_stores"]
     with dask.config.set(settings), Client(n_workers=1, threads_per_worker=1) as client:
         client.submit(exec, CHECK_WITHOUT_DASK, {}).result()

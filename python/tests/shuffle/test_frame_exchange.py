@@ -26,8 +26,8 @@ from starling._frames.settings import find_outdated_package
 from starling._graph import snapshot
 from starling._shuffle import stages
 from starling._shuffle.frames import planning
-from starling._shuffle.frames.tasks import FrameShuffle, _agrees_with_dask
-from starling.errors import StarlingError
+from starling._shuffle.frames.tasks import FrameShuffle, _agrees_with_dask, _passes_self_check
+from starling.errors import OptimizationWarning, StarlingError
 
 pytestmark = [pytest.mark.full_program, pytest.mark.own_cluster]
 
@@ -165,6 +165,15 @@ def test_an_unexpected_error_of_the_self_check_warns(warned, monkeypatch, error,
     assert len(warned()) == warning_count
 
 
+def test_a_self_check_that_runs_out_of_stack_is_repeated(warned, monkeypatch):
+    _agrees_with_dask.cache_clear()
+    with monkeypatch.context() as patches:
+        patches.setattr("starling._shuffle.frames.tasks._build_tasks", Mock(side_effect=RecursionError))
+        assert not _passes_self_check()
+    assert _passes_self_check()
+    assert not warned()
+
+
 @needs_expressions
 def test_a_merge_on_columns_sends_no_labels(monkeypatch):
     drops_labels, exchange_layer = {}, FrameShuffle.exchange_layer
@@ -230,8 +239,11 @@ def test_a_deferred_shuffle_starts_over_if_its_sizes_keep_the_scheduler_from_rep
         assert len(client.compute(rows.map_partitions(fail_once, meta=rows._meta)).result()) == ROWS * SOURCES
 
 
+@pytest.mark.parametrize("is_deferred", [False, True])
 @pytest.mark.parametrize("step", ["_build_sample_tasks", "read_layer"])
-def test_a_deferred_shuffle_warns_of_its_planners_error_and_gives_all_rows(client, deferred, warned, monkeypatch, step):
+def test_a_shuffle_warns_of_its_planners_error_and_gives_all_rows(
+    client, deferred, warned, monkeypatch, step, is_deferred
+):
     """`read_layer` fails halfway through a rewrite, when the writes have been replaced."""
     run = planning.ShufflePlanner.run
 
@@ -240,10 +252,25 @@ def test_a_deferred_shuffle_warns_of_its_planners_error_and_gives_all_rows(clien
         run(planner)
 
     monkeypatch.setattr(planning.ShufflePlanner, "run", run_with_broken_step)
+    shuffled = table().shuffle("key")
+    rows = client.compute(shuffled).result() if is_deferred else shuffled.compute()
+    assert sorted(rows.id) == list(range(ROWS * SOURCES))
+    (text,) = warned()
+    assert "the planning of shuffles" in text
+
+
+def test_a_shuffle_whose_planner_cannot_start_warns_and_gives_all_rows(client, deferred, warned, monkeypatch):
+    monkeypatch.setattr(planning, "_find_shuffles", None)
     rows = client.compute(table().shuffle("key")).result()
     assert sorted(rows.id) == list(range(ROWS * SOURCES))
     (text,) = warned()
     assert "the planning of shuffles" in text
+
+
+def test_a_deferred_shuffle_raises_a_warning_that_counts_as_an_error(client, deferred, monkeypatch):
+    monkeypatch.setattr(planning.ShufflePlanner, "run", Mock(side_effect=OptimizationWarning("a pass has failed")))
+    with pytest.raises(OptimizationWarning, match="a pass has failed"):
+        client.compute(table().shuffle("key")).result()
 
 
 def test_a_deferred_shuffle_runs_each_function_once_if_it_is_fired_or_fails(client, deferred, tmp_path):

@@ -43,6 +43,7 @@ logger: Final = logging.getLogger("starling.native")
 
 _DASK_MAX_BRANCH: Final = 32
 """Dask's default for `max_branch`: the most partitions into which one stage of its shuffle splits a partition."""
+_EXHAUSTION_ERRORS: Final = (MemoryError, RecursionError)
 
 
 class _ExchangeTasks(NamedTuple):
@@ -255,17 +256,26 @@ def _read_by_bundles(shuffles: Sequence[FrameShuffle], slot_by_target: Mapping[i
 
 def shuffle_layer(original: Callable[..., Any], expr: Expr, *unknown_args: Any) -> Any:
     """Wraps `TaskShuffle._layer`. Dask's own tasks remain if that method has changed, or a self-check is running."""
-    if not unknown_args and not self_checks.is_probing() and _agrees_with_dask():
+    if not unknown_args and not self_checks.is_probing() and _passes_self_check():
         tasks = _build_tasks(expr)
         if tasks:
             return tasks
     return original(expr, *unknown_args)
 
 
+def _passes_self_check() -> bool:
+    try:
+        return _agrees_with_dask()
+    except _EXHAUSTION_ERRORS:
+        # These say nothing about Dask, so the next shuffle checks again.
+        return False
+
+
 @functools.cache
 def _agrees_with_dask() -> bool:
     """A self-check: shuffles a few rows with both implementations, and compares the results."""
-    with _fallbacks.optional("the exchanges of data frames"):
+    attempt = _fallbacks.Attempt("the exchanges of data frames", raises=_EXHAUSTION_ERRORS)
+    with attempt:
         try:
             change = self_checks.find_signature_change("TaskShuffle")
             if change:
@@ -275,6 +285,7 @@ def _agrees_with_dask() -> bool:
             return True
         except InternalsChanged as error:
             logger.info("shuffles use Dask's own tasks: %s", error)
+    attempt.report_failure()
     return False
 
 
