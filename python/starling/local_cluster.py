@@ -314,13 +314,18 @@ class LocalCluster(Cluster):
         ...     len(cluster.observed)
         1
         """
-        names, policy = set(workers), self._scaler.policy
-        jobs = [job for key, job in self.workers.items() if job.addresses and names & {key, job.name, job.address}]
-        if not jobs:
+        names = set(workers)
+        policy = self._scaler.policy
+        leaving = [
+            job.address
+            for key, job in self.workers.items()
+            if job.address is not None and names & {key, job.name, job.address}
+        ]
+        if not leaving:
             return
-        retirement.retire(self._companion.session, [job.address for job in jobs])
+        retirement.retire(self._companion.session, leaving)
         if policy.minimum == policy.maximum:
-            self.scale(max(0, policy.minimum - len(jobs)))
+            self.scale(max(0, policy.minimum - len(leaving)))
 
     def _may_have_other_workers(self) -> bool:
         """True if a worker that this cluster has not started has joined, or is expected."""
