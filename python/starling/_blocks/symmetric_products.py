@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 
 from starling._dask_compat.block_functions import is_toolz
-from starling._dask_compat.flat_tasks import FlatTask, Kind, Operand
+from starling._dask_compat.flat_tasks import FlatTask, Operand, OperandKind
 from starling._dask_compat.graphs import TASK_CLASSES, Task, TaskRef
 from starling._dask_compat.known_functions import known_name
 from starling._dask_compat.lazy_tasks import expand_node, flatten_node
@@ -123,7 +123,7 @@ class _Parser:
 
     def _sum(self, task: FlatTask, operand: Operand) -> _Term | None:
         kind, number = task.structure.resolve(operand)
-        if kind == Kind.INPUT:
+        if kind == OperandKind.INPUT:
             return self.partial_sum(self._graph.resolve(task.inputs[number]))
         call = _call_of(task, operand)
         if call is None or not _is_partial_sum(call):
@@ -154,7 +154,7 @@ class _Parser:
 
     def _factor(self, task: FlatTask, operand: Operand) -> _Factor | None:
         kind, number = task.structure.resolve(operand)
-        if kind == Kind.INPUT:
+        if kind == OperandKind.INPUT:
             return self._stored_factor(task.inputs[number])
         call = _call_of(task, operand)
         if call is None or len(call.args) != 1:
@@ -182,14 +182,14 @@ class _Parser:
 def _call_of(task: FlatTask, operand: Operand) -> _Call | None:
     """`None` unless the operand is a call whose function and keyword arguments are literals."""
     kind, number = task.structure.resolve(operand)
-    if kind != Kind.CALL:
+    if kind != OperandKind.CALL:
         return None
     operands, keywords = task.structure.calls[number]
     function, *args = map(task.structure.resolve, operands)
     positional_count = len(args) - len(keywords)
     literals = []
     for kind, number in function, *args[positional_count:]:
-        if kind != Kind.LITERAL:
+        if kind != OperandKind.LITERAL:
             return None
         literals.append(task.literals[number])
     return _Call(literals[0], args[:positional_count], dict(zip(keywords, literals[1:], strict=True)))

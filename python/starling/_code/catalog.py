@@ -22,7 +22,7 @@ from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from typing import Any, Final, NamedTuple
 
 from starling._code import differences, imported_sources, importer, references, variable_states
-from starling._code.differences import Changes
+from starling._code.differences import ModuleChanges
 from starling._code.imported_sources import FileContent
 from starling._code.importer import variables_of
 from starling._protocol.bundle_format import Source
@@ -132,7 +132,7 @@ class Catalog:
         self._specs: dict[str, object] = {}
         self._serials = itertools.count()
         self._history: dict[str, collections.deque[_Version]] = {}
-        self._changes: dict[tuple[str, int], Changes] = {}
+        self._changes: dict[tuple[str, int], ModuleChanges] = {}
         self._count, self._last_name = -1, ""
         self._watched_dicts: list[dict[str, Any]] = []
         self._watched_keys: list[str] = []
@@ -205,11 +205,11 @@ class Catalog:
         stale = self._changes_of(name, first_edit).values
         return sorted(it for it in stale if not issubclass(type(variables.get(it)), updated))
 
-    def _changes_of(self, name: str, first_edit: int) -> Changes:
+    def _changes_of(self, name: str, first_edit: int) -> ModuleChanges:
         """What this edit and the later ones have changed in a module."""
         if (name, first_edit) not in self._changes:
             # This ends a cycle of imports.
-            self._changes[name, first_edit], module = Changes(), self.modules[name]
+            self._changes[name, first_edit], module = ModuleChanges(), self.modules[name]
             others = {other for it in module.top_level_imports for other in self._resolve(it) if other in self.modules}
             imported = {other: self._changes_of(other, first_edit) for other in sorted(others)}
             versions = [it for it in self._history.get(name, ()) if it.replaced_at >= first_edit]
@@ -219,7 +219,7 @@ class Catalog:
                 )
                 changes = differences.changes_of(old, new, module.spec.parent or "", imported)
                 if changes.values and any(it.is_discarded for it in versions):
-                    changes = Changes({*changes.values, *changes.calls}, is_replaced=True)
+                    changes = ModuleChanges({*changes.values, *changes.calls}, is_replaced=True)
                 self._changes[name, first_edit] = changes
         return self._changes[name, first_edit]
 

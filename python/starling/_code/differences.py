@@ -96,7 +96,7 @@ def changed_constants(constants: dict[str, object], variables: dict[str, Any]) -
     return [name for name, literal in constants.items() if not is_same(variables.get(name, is_same), literal)]
 
 
-class Changes(NamedTuple):
+class ModuleChanges(NamedTuple):
     """The variables of a module that edits affect. It may name too many, since attributes are matched by name alone."""
 
     values: Set[str] = frozenset()
@@ -107,7 +107,7 @@ class Changes(NamedTuple):
     """True if the new version is another module object, so that the old one and its functions remain as they were."""
 
 
-def changes_of(old: ast.Module, new: ast.Module, package: str, imported: Mapping[str, Changes]) -> Changes:
+def changes_of(old: ast.Module, new: ast.Module, package: str, imported: Mapping[str, ModuleChanges]) -> ModuleChanges:
     """What differs between two imports of a module, given the changes of the modules that it imports."""
     values, calls = _edited_names(old, new), set[str]()
     for node in _import_time_nodes(new):
@@ -127,7 +127,7 @@ def changes_of(old: ast.Module, new: ast.Module, package: str, imported: Mapping
                 values |= _bound_names(statement)
             elif _used_names(ast.walk(statement)) & (values | foreign_values | calls | foreign_calls):
                 calls |= _bound_names(statement)
-    return Changes(values, calls)
+    return ModuleChanges(values, calls)
 
 
 def _edited_names(old: ast.Module, new: ast.Module) -> set[str]:
@@ -137,22 +137,24 @@ def _edited_names(old: ast.Module, new: ast.Module) -> set[str]:
     return set[str]().union(*map(_bound_names, edited)) & set[str]().union(*map(_bound_names, old.body))
 
 
-def _changes_by_import(node: ast.Import | ast.ImportFrom, package: str, imported: Mapping[str, Changes]) -> Changes:
+def _changes_by_import(
+    node: ast.Import | ast.ImportFrom, package: str, imported: Mapping[str, ModuleChanges]
+) -> ModuleChanges:
     """The changed variables that an import statement binds."""
     base = ""
     if isinstance(node, ast.ImportFrom):
         start = package.rsplit(".", node.level - 1)[0] if node.level else ""
         base = ".".join(filter(None, (start, node.module)))
-    theirs = imported.get(base, Changes())
+    theirs = imported.get(base, ModuleChanges())
     if node.names[0].name == "*":
         return theirs
     values, calls = set(), set()
     for alias in node.names:
-        if alias.name in theirs.values or imported.get(f"{base}.{alias.name}".lstrip("."), Changes()).is_replaced:
+        if alias.name in theirs.values or imported.get(f"{base}.{alias.name}".lstrip("."), ModuleChanges()).is_replaced:
             values.add(alias.asname or alias.name)
         elif alias.name in theirs.calls:
             calls.add(alias.asname or alias.name)
-    return Changes(values, calls)
+    return ModuleChanges(values, calls)
 
 
 def _import_time_nodes(node: ast.AST) -> Iterator[ast.AST]:

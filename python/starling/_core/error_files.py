@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from starling._core import task_context
-from starling._protocol.error_format import Location
+from starling._protocol.error_format import UncutRecordsFile
 
 _TOTAL_BYTES_MAX: Final = 256 * 1024 * 1024
 _FILES_MAX: Final = 1000
@@ -21,7 +21,7 @@ _NAME: Final = re.compile(r"\d{20}-[0-9a-f]{16}-\d+")
 """Names sort by age, and have the size, so that one listing tells what to delete."""
 
 
-def store(records: bytes) -> Location | None:
+def store(records: bytes) -> UncutRecordsFile | None:
     """Writes a file, and deletes the oldest ones beyond the limits. `None` if that fails, as on a full disk."""
     name = f"{time.time_ns():020}-{os.urandom(8).hex()}-{len(records)}"
     try:
@@ -35,7 +35,7 @@ def store(records: bytes) -> Location | None:
             raise
     except (OSError, ValueError):
         return None
-    return Location(task_context.get_worker().address, name, len(records))
+    return UncutRecordsFile(task_context.get_worker().address, name, len(records))
 
 
 def read(names: Sequence[str]) -> list[bytes | None]:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from starling._core.latch import Latch
 from starling._protocol import call_format, plain_pickles, wire
-from starling._protocol.error_format import Location
+from starling._protocol.error_format import UncutRecordsFile
 
 if TYPE_CHECKING:
     from starling._core.session import Session
@@ -27,7 +27,7 @@ _TIMEOUT_SECONDS: Final = 30.0
 
 
 class _Download:
-    def __init__(self, location: Location) -> None:
+    def __init__(self, location: UncutRecordsFile) -> None:
         self.location = location
         self.records: bytes | None = None
         self.done = Latch()
@@ -40,7 +40,7 @@ class LargeErrors:
         self._session = session
         self._lock = threading.Lock()
         # The failures of a task and of its dependents hold the same download.
-        self._kept: weakref.WeakValueDictionary[Location, _Download] = weakref.WeakValueDictionary()
+        self._kept: weakref.WeakValueDictionary[UncutRecordsFile, _Download] = weakref.WeakValueDictionary()
         self._kept_bytes = 0
         # Finalizers cannot take the lock.
         self._freed_bytes: deque[int] = deque()
@@ -49,7 +49,7 @@ class LargeErrors:
         self._is_fetching = False
         self._reader_thread = 0
 
-    def prefetch(self, location: Location) -> Callable[[], bytes | None]:
+    def prefetch(self, location: UncutRecordsFile) -> Callable[[], bytes | None]:
         """For the reader thread. Returns a function that waits for the records, and gives `None` if they are lost."""
         self._reader_thread = threading.get_ident()
         with self._lock:
@@ -62,7 +62,7 @@ class LargeErrors:
                 weakref.finalize(download, self._freed_bytes.append, location.nbytes)
         return lambda: self._wait(download or self._request(location))
 
-    def _request(self, location: Location) -> _Download:
+    def _request(self, location: UncutRecordsFile) -> _Download:
         if self._session._is_forked:
             return _Download(location)
         with self._lock:
@@ -74,7 +74,7 @@ class LargeErrors:
             download.done.wait(_TIMEOUT_SECONDS)
         return download.records
 
-    def _enqueue(self, location: Location) -> _Download:
+    def _enqueue(self, location: UncutRecordsFile) -> _Download:
         """Needs the lock."""
         download = _Download(location)
         if not self._is_fetching:

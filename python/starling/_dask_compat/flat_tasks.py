@@ -23,7 +23,7 @@ _SINGLE_CALL_ARGUMENTS_MAX: Final = 6
 """It bounds the number of cached structures."""
 
 
-class Kind(enum.IntEnum):
+class OperandKind(enum.IntEnum):
     """What an operand refers to."""
 
     INPUT = 0
@@ -32,10 +32,10 @@ class Kind(enum.IntEnum):
     BINDING = 3
 
 
-_INPUT, _LITERAL, _CALL, _BINDING = map(int, Kind)
+_INPUT, _LITERAL, _CALL, _BINDING = map(int, OperandKind)
 
 Operand: TypeAlias = tuple[int, int]
-"""A :class:`Kind`, and an index among the values of that kind."""
+"""A :class:`OperandKind`, and an index among the values of that kind."""
 FlatCall: TypeAlias = tuple[tuple[Operand, ...], tuple[str, ...]]
 """The function followed by its arguments, and the keywords of the last arguments."""
 _Scope: TypeAlias = dict[Any, Any] | None

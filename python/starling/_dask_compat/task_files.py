@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from starling._dask_compat.flat_tasks import Kind, flatten_with_keys
+from starling._dask_compat.flat_tasks import OperandKind, flatten_with_keys
 from starling._dask_compat.known_functions import Access
 from starling._dask_compat.lazy_tasks import LayerTask, LazyTask
 from starling._dask_compat.task_access import AccessFinder
@@ -40,11 +40,11 @@ def find_files_of_readers(node: Any, finder: AccessFinder) -> frozenset[str] | N
         return None
     structure = task.structure
 
-    def operands_of(call: int, kind: Kind) -> list[int]:
+    def operands_of(call: int, kind: OperandKind) -> list[int]:
         return [index for found, index in map(structure.resolve, structure.calls[call][0]) if found == kind]
 
     def accesses_of(call: int) -> set[Access]:
-        literals = [task.literals[index] for index in operands_of(call, Kind.LITERAL)]
+        literals = [task.literals[index] for index in operands_of(call, OperandKind.LITERAL)]
         return {finder.of_value(literal) for literal in literals if callable(literal)}
 
     # The arguments of a reader may be lists, which further calls build.
@@ -55,9 +55,9 @@ def find_files_of_readers(node: Any, finder: AccessFinder) -> frozenset[str] | N
         call = stack.pop()
         if Access.WRITES in accesses_of(call):
             return None
-        for index in operands_of(call, Kind.LITERAL):
+        for index in operands_of(call, OperandKind.LITERAL):
             files.update(_paths_in(task.literals[index], _DEPTH_MAX, _ITEMS_MAX))
-        stack += set(operands_of(call, Kind.CALL)) - seen
+        stack += set(operands_of(call, OperandKind.CALL)) - seen
         seen.update(stack)
     return frozenset(files)
 

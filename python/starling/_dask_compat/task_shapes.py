@@ -8,10 +8,10 @@ from typing import Any, NamedTuple
 from dask._task_spec import NestedContainer
 
 from starling._dask_compat import flat_tasks, lazy_tasks
-from starling._dask_compat.flat_tasks import FlatCall, Kind, Operand, Structure
+from starling._dask_compat.flat_tasks import FlatCall, Operand, OperandKind, Structure
 
 
-class Shape(NamedTuple):
+class TaskShape(NamedTuple):
     """A structure whose calls, literals and inputs are numbered in the order of their first use."""
 
     calls: tuple[FlatCall, ...]
@@ -22,19 +22,19 @@ class Shape(NamedTuple):
 
 
 @functools.lru_cache(1024)
-def shape_of(structure: Structure) -> Shape:
-    numbers: dict[int, dict[int, int]] = {Kind.INPUT: {}, Kind.LITERAL: {}, Kind.CALL: {}}
+def shape_of(structure: Structure) -> TaskShape:
+    numbers: dict[int, dict[int, int]] = {OperandKind.INPUT: {}, OperandKind.LITERAL: {}, OperandKind.CALL: {}}
     calls: list[FlatCall] = []
 
     def renumber(operand: Operand) -> Operand:
         kind, index = structure.resolve(operand)
-        if kind == Kind.CALL and index not in numbers[kind]:
+        if kind == OperandKind.CALL and index not in numbers[kind]:
             operands, keywords = structure.calls[index]
             calls.append((tuple(map(renumber, operands)), keywords))
         return int(kind), numbers[kind].setdefault(index, len(numbers[kind]))
 
     result = renumber(structure.result)
-    return Shape(tuple(calls), result, tuple(numbers[Kind.LITERAL]), tuple(numbers[Kind.INPUT]))
+    return TaskShape(tuple(calls), result, tuple(numbers[OperandKind.LITERAL]), tuple(numbers[OperandKind.INPUT]))
 
 
 def canonical_node(node: Any) -> Any:

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from starling._dask_compat.flat_tasks import Kind, flatten_with_keys
+from starling._dask_compat.flat_tasks import OperandKind, flatten_with_keys
 from starling._dask_compat.graphs import TASK_CLASSES, DataNode
 from starling._dask_compat.known_functions import Writing, record_of
 from starling._dask_compat.lazy_tasks import LazyTask
@@ -28,9 +28,9 @@ def _targets_of(node: Any, nodes: Mapping[Any, Any]) -> Iterator[object]:
 
     def value_of(operand: tuple[int, int]) -> object:
         kind, number = task.structure.resolve(operand)
-        if kind == Kind.LITERAL:
+        if kind == OperandKind.LITERAL:
             return task.literals[number]
-        source = unwrap_copy(nodes.get(task.inputs[number])) if kind == Kind.INPUT else None
+        source = unwrap_copy(nodes.get(task.inputs[number])) if kind == OperandKind.INPUT else None
         return source.value if isinstance(source, DataNode) else None
 
     for operands, _ in task.structure.calls:

@@ -36,7 +36,7 @@ from starling._frames.expressions import Expr, in_one_partition, is_expr, operat
 from starling._frames.plan.costs import CostModel
 from starling._frames.plan.feeding import may_feed, may_feed_filters
 from starling._frames.plan.nodes import Plan, PlanRequest
-from starling._frames.plan.outcomes import Done, TasksReason, UseTasks
+from starling._frames.plan.outcomes import FinishedPlan, TasksReason, UseTasks
 from starling._frames.run.execution import run_once
 from starling._frames.run.finishing import Remainder
 from starling._frames.run.handover import is_in_client, local_result
@@ -282,7 +282,7 @@ def _run(
 
     has_run = False
 
-    def execute(plan: Plan) -> Done | UseTasks:
+    def execute(plan: Plan) -> FinishedPlan | UseTasks:
         nonlocal has_run
         if obstacle := _find_obstacle(options):
             return UseTasks(plan, TasksReason.OPTIONS, obstacle)
@@ -290,16 +290,16 @@ def _run(
             client._session.finishing.wait_for_own()
         has_run = not is_deferred
         roots = _defer(client, plan, settings) if is_deferred else run_once(client, plan).roots
-        return Done(plan, _check_remainder(roots, plan.request, is_deferred))
+        return FinishedPlan(plan, _check_remainder(roots, plan.request, is_deferred))
 
     outcome = run_loop(first, execute)
     _report(client, outcome, settings)
     if has_run and isinstance(outcome, UseTasks):
         client._session.finishing.wait_for_own()
-    return outcome.roots if isinstance(outcome, Done) else None
+    return outcome.roots if isinstance(outcome, FinishedPlan) else None
 
 
-def _report(client: Client, outcome: Done | UseTasks, settings: NativeSettings) -> None:
+def _report(client: Client, outcome: FinishedPlan | UseTasks, settings: NativeSettings) -> None:
     """Counts the outcome, shows it on the dashboard, and warns. Raises if the mode does not let tasks take over."""
     plan = outcome.plan
     _, reason, detail, error = outcome if isinstance(outcome, UseTasks) else (None, None, None, None)

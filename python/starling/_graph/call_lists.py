@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from toolz import curry  # type: ignore[import-untyped]
 
-from starling._dask_compat.flat_tasks import Kind, Operand, Pattern
+from starling._dask_compat.flat_tasks import Operand, OperandKind, Pattern
 from starling._protocol import call_format, function_pickles, fused_steps, serialization
 from starling._protocol.call_format import PickledFunction
 from starling._protocol.fused_steps import CallList
@@ -30,9 +30,9 @@ def compile_pattern(pattern: Pattern) -> CallList | None:
     pieces, futures = call_format.pickle_arguments([literals[at] for at in mutable], None)
     if futures:
         return None
-    operands: list[Operand] = [(Kind.INPUT, at) for at in range(len(inputs))]
-    operands += [(Kind.LITERAL, at) for at in (*pattern.variables, *mutable, *immutable)]
-    operands += [(Kind.CALL, at) for at in range(len(structure.calls))]
+    operands: list[Operand] = [(OperandKind.INPUT, at) for at in range(len(inputs))]
+    operands += [(OperandKind.LITERAL, at) for at in (*pattern.variables, *mutable, *immutable)]
+    operands += [(OperandKind.CALL, at) for at in range(len(structure.calls))]
     registers = {operand: number for number, operand in enumerate(operands)}
     result = registers[structure.resolve(structure.result)]
     # Going backwards, the first use of a register is its last.
@@ -41,10 +41,10 @@ def compile_pattern(pattern: Pattern) -> CallList | None:
         call, keywords = structure.calls[index]
         function, *arguments = (registers[structure.resolve(operand)] for operand in call)
         count = len(arguments) - len(keywords)
-        released = tuple(at for at in set(arguments) - used if operands[at][0] != Kind.LITERAL)
+        released = tuple(at for at in set(arguments) - used if operands[at][0] != OperandKind.LITERAL)
         used.update(arguments)
         named = tuple(zip(keywords, arguments[count:], strict=True))
-        instructions.append((registers[Kind.CALL, index], function, tuple(arguments[:count]), named, released))
+        instructions.append((registers[OperandKind.CALL, index], function, tuple(arguments[:count]), named, released))
     initial = (*[literals[at] for at in immutable], *[None] * len(structure.calls))
     kind = _SlowPieces if mutable and may_load_slowly([literals[at] for at in mutable]) else list
     return kind(map(bytes, pieces if mutable else ())), initial, tuple(reversed(instructions)), result

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from starling._dask_compat import remote_access
-from starling._dask_compat.flat_tasks import Kind, flatten_with_keys
+from starling._dask_compat.flat_tasks import OperandKind, flatten_with_keys
 from starling._dask_compat.graphs import TASK_CLASSES, DataNode
 from starling._dask_compat.known_functions import CallRole, Writing, record_of
 from starling._dask_compat.lazy_tasks import ChainTask, LayerTask, LazyTask, flatten_node
@@ -44,9 +44,9 @@ def _accesses_of(graph: TaskGraph, node: Any) -> Iterator[tuple[str | None, bool
 
     def value_of(operand: tuple[int, int]) -> Any:
         kind, number = task.structure.resolve(operand)
-        if kind == Kind.LITERAL:
+        if kind == OperandKind.LITERAL:
             return task.literals[number]
-        source = graph.nodes.get(graph.resolve(task.inputs[number])) if kind == Kind.INPUT else None
+        source = graph.nodes.get(graph.resolve(task.inputs[number])) if kind == OperandKind.INPUT else None
         return source.value if isinstance(source, DataNode) else None
 
     for operands, _ in task.structure.calls:

@@ -71,7 +71,7 @@ _BY_REASON: Final[dict[int, type[BaseException]]] = {
 }
 
 
-class Location(NamedTuple):
+class UncutRecordsFile(NamedTuple):
     """The file with the uncut records of an error."""
 
     worker: str
@@ -81,7 +81,7 @@ class Location(NamedTuple):
 
 
 def pack(
-    error: BaseException, store: Callable[[bytes], Location | None] | None = None, worker: str = ""
+    error: BaseException, store: Callable[[bytes], UncutRecordsFile | None] | None = None, worker: str = ""
 ) -> tuple[str, bytes]:
     """Returns an exception's formatted message, and its bytes. `store` gets the records if they do not fit."""
     text = "".join(traceback.format_exception_only(type(error), error)).strip()
@@ -98,13 +98,13 @@ def pack(
     return text, packed
 
 
-def location_of(packed: bytes) -> Location | None:
+def location_of(packed: bytes) -> UncutRecordsFile | None:
     """Where the uncut records are, if those in `packed` are cut."""
     if encoded := _split_trailer(_without_key(packed), _LOCATION_MARKER)[1]:
         with contextlib.suppress(TypeError, ValueError):
             worker, name, nbytes = json.loads(encoded)[:3]
             if isinstance(nbytes, int) and 0 < nbytes <= RECORDS_BYTES_MAX:
-                return Location(str(worker), str(name), nbytes)
+                return UncutRecordsFile(str(worker), str(name), nbytes)
     return None
 
 

@@ -20,7 +20,7 @@ from starling._resume.fingerprints.rules import BoundCall
 from starling._resume.journal import loading
 from starling._resume.journal.contents import History
 from starling._resume.journal.executions import Execution
-from starling._resume.journal.records import NO_KEY, Extent, Kind, digest
+from starling._resume.journal.records import NO_KEY, Extent, RecordKind, digest
 from starling._resume.journal.save_requests import Outputs
 from starling._resume.observing import stamps
 from starling._resume.old_workers import PYTHON_VERSION
@@ -227,7 +227,7 @@ class Hits:
         previous = self._contents.notes.get(key)
         if previous == fingerprint:
             return False
-        self._job.append(Kind.NOTE, key, fingerprint)
+        self._job.append(RecordKind.NOTE, key, fingerprint)
         return previous is not None
 
     def report_difference(self, label: str) -> None:

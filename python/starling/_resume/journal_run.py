@@ -26,7 +26,7 @@ from starling._resume.hits import Hits
 from starling._resume.journal import contents, records
 from starling._resume.journal.contents import Contents
 from starling._resume.journal.folder import Folder, LocalFolder, open_folder
-from starling._resume.journal.records import Kind, digest
+from starling._resume.journal.records import RecordKind, digest
 from starling._resume.journal.relocation import hash_location
 from starling._resume.journal.writer import OUTAGE, SYNC_SECONDS, Destination, Writer
 from starling._resume.lease import Lease
@@ -238,7 +238,7 @@ class JournalRun:
         # This writer has no size limit, since the record matters most when the journal has reached its limit.
         destination = Destination(self.folder.location, run, limit_bytes=None)
         writer = Writer(destination, on_failure=lambda reason: None)
-        writer.append(Kind.END_OF_RUN, records.NO_KEY, records.encode_json([ended, is_complete]))
+        writer.append(RecordKind.END_OF_RUN, records.NO_KEY, records.encode_json([ended, is_complete]))
         writer.end_segment()
 
     def _begin_effects(self) -> None:
@@ -369,7 +369,9 @@ class JournalRun:
             return
         self._manifest.is_saved = True
         name = f"{self.run}.manifest"
-        record = records.encode(records.checksum_seed(name), Kind.MANIFEST, records.NO_KEY, self._encode_manifest())
+        record = records.encode(
+            records.checksum_seed(name), RecordKind.MANIFEST, records.NO_KEY, self._encode_manifest()
+        )
         if not self.is_saving:
             return
         try:
@@ -405,13 +407,13 @@ class JournalRun:
         """Stores a few bytes under a name. Returns false if they could not be saved."""
         key = _hash_note_name(name)
         self.contents.notes[key] = value
-        self.append(Kind.NOTE, key, value)
+        self.append(RecordKind.NOTE, key, value)
         self.writer.flush()
         if is_durable and not self.writer.sync():
             return False
         return self.is_saving
 
-    def append(self, kind: Kind, key: bytes, body: bytes) -> None:
+    def append(self, kind: RecordKind, key: bytes, body: bytes) -> None:
         """Buffers a record, without syncing it. Use this for records whose loss costs only time."""
         if self.is_saving:
             self.writer.append(kind, key, body)
@@ -527,7 +529,7 @@ class JournalRun:
         if self.has_client:
             self.files.close()
         is_complete = True
-        self.append(Kind.END_OF_RUN, records.NO_KEY, records.encode_json([time.time(), is_complete]))
+        self.append(RecordKind.END_OF_RUN, records.NO_KEY, records.encode_json([time.time(), is_complete]))
         self.writer.end_segment()
         if self._has_manifest and not self.is_saving and not self._is_finished:
             # Saving has stopped, so the record above was dropped.

@@ -25,7 +25,7 @@ from starling._resume.fingerprints.hashing import HashedFacts
 from starling._resume.fingerprints.identity import NO_TRAITS, JournalEntry, Traits
 from starling._resume.hit_search import HitSearch
 from starling._resume.journal import records
-from starling._resume.journal.records import RECEIPT, Kind, digest, in_epoch
+from starling._resume.journal.records import RECEIPT, RecordKind, digest, in_epoch
 from starling._resume.journal.save_requests import NO_FILES, KnownFiles, Outputs, Priority
 from starling._resume.journal_run import JournalRun
 from starling.future import Future
@@ -389,7 +389,7 @@ class ResumePlan(OutputSaver):
         self._assign_fingerprints(affected)
         draws = b"".join(self._value_keys[key] for key in self._redrawn if key in self._value_keys)
         if draws:
-            self._job.append(Kind.DRAWS, records.NO_KEY, draws)
+            self._job.append(RecordKind.DRAWS, records.NO_KEY, draws)
 
     def _claim_effects(self) -> None:
         """Keeps the effects of the tasks that are skipped."""
@@ -588,7 +588,7 @@ class ResumePlan(OutputSaver):
                 absorbed.append(key)
                 inputs += unrequested.pop(key)
         if absorbed and (receipts := self._encode_receipts(absorbed)):
-            self._job.append(Kind.ABSORBED, records.NO_KEY, receipts)
+            self._job.append(RecordKind.ABSORBED, records.NO_KEY, receipts)
 
     def label_futures(self, futures: dict[Key, Future]) -> None:
         """Gives the futures their fingerprints, for the tasks that will depend on them."""

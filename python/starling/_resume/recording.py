@@ -14,7 +14,7 @@ from starling._protocol.wire import Buffer, Received
 from starling._resume import saving
 from starling._resume.dask_io import write_hooks
 from starling._resume.journal import records, save_requests
-from starling._resume.journal.records import Kind
+from starling._resume.journal.records import RecordKind
 from starling._resume.journal.save_requests import Outputs, Priority
 from starling._resume.observing import hooks, libraries, observer, stamps
 from starling._resume.observing.accesses import Accesses
@@ -152,7 +152,7 @@ class Recording:
         """Ends the observation. If :meth:`finish` was not called, it records what the failed task has touched."""
         has_failed = observer.running.pop(self._thread, None) is not None
         if has_failed and self._recorder is not None:
-            self._stream.writer.append(Kind.FAILURE, self.accesses().id, b"[]")
+            self._stream.writer.append(RecordKind.FAILURE, self.accesses().id, b"[]")
             self._write_execution(self.accesses(), receipts=b"", syncs_outputs=False)
             self._stream.writer.flush()
 
@@ -176,7 +176,7 @@ class Recording:
         """Marks the task's last step as volatile."""
         if self._request.receipts:
             key, _ = records.RECEIPT.unpack(self._request.receipts[-records.RECEIPT.size :])
-            self._stream.writer.append(Kind.VOLATILE, key, obstacle.encode())
+            self._stream.writer.append(RecordKind.VOLATILE, key, obstacle.encode())
 
     def _write_execution(self, accesses: Accesses, receipts: bytes, syncs_outputs: bool) -> bytes:
         """Records all that the task has touched. Returns `receipts`, or none if a known output cannot be verified."""
@@ -189,7 +189,7 @@ class Recording:
             execution.writes = writes or {}
             self.recorder().end_dataset_files(execution.writes)
         execution.state = self._stream.record_state()
-        self._stream.writer.append(Kind.EXECUTION, accesses.id, execution.encode(receipts))
+        self._stream.writer.append(RecordKind.EXECUTION, accesses.id, execution.encode(receipts))
         return receipts
 
     def _stamp_known_outputs(self) -> dict[str, list[Any]] | None:

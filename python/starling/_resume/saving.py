@@ -23,7 +23,7 @@ from starling._protocol import bundle_format, event_format, task_keys
 from starling._protocol.wire import Buffer, Received
 from starling._resume.journal import records
 from starling._resume.journal.executions import ProcessState
-from starling._resume.journal.records import Kind, ValueInfo
+from starling._resume.journal.records import RecordKind, ValueInfo
 from starling._resume.journal.save_requests import Priority, SaveRequest
 from starling._resume.journal.writer import SYNC_SECONDS, Destination, Writer
 from starling._resume.observing import observer
@@ -89,7 +89,7 @@ class _Stream:
                 inputs = [self._unrecorded_inputs.popleft() for _ in range(len(self._unrecorded_inputs))]
                 state = ProcessState(self._state_id, inputs)
                 self._state_id = os.urandom(records.KEY_BYTES)
-                self.writer.append(Kind.STATE, self._state_id, state.encode())
+                self.writer.append(RecordKind.STATE, self._state_id, state.encode())
             return self._state_id
 
 

@@ -13,7 +13,7 @@ from typing import Final
 from starling._resume.effects import recovery
 from starling._resume.effects.copies import Copies
 from starling._resume.journal import contents
-from starling._resume.journal.executions import Change, Operation, Span
+from starling._resume.journal.executions import Change, FileOperation, Span
 from starling._resume.journal.folder import Folder
 from starling._resume.summary import enumerate_files, warn
 from starling.errors import ResumeError
@@ -50,6 +50,6 @@ def _find_appended_files(saved: contents.Contents) -> list[str]:
     paths = set()
     for record in saved.file_records:
         entry = record.entry
-        if isinstance(entry, Span) or (isinstance(entry, Change) and entry.operation is Operation.APPEND):
+        if isinstance(entry, Span) or (isinstance(entry, Change) and entry.operation is FileOperation.APPEND):
             paths.add(entry.path)
     return [path for path in paths if os.path.exists(path)]

@@ -13,7 +13,7 @@ from starling._resume.dask_io.location import Location
 from starling._resume.dask_io.write_log import WriteLog, stamps_in
 from starling._resume.journal import contents
 from starling._resume.journal.folder import open_folder
-from starling._resume.journal.records import Kind
+from starling._resume.journal.records import RecordKind
 from starling._resume.journal.relocation import is_within
 from starling._resume.journal.save_requests import IS_KNOWN_WRITER, Outputs, SaveRequest
 from starling._resume.journal.writer import Destination, Writer
@@ -32,7 +32,7 @@ class TaskRecorder:
         self._is_durable = not outputs or any(output.syncs_start for output in outputs)
         """True if the journal must be synced after it records the start of a write, and before the file changes."""
 
-    def log(self, kind: Kind, execution: bytes, body: bytes, is_urgent: bool = False) -> None:
+    def log(self, kind: RecordKind, execution: bytes, body: bytes, is_urgent: bool = False) -> None:
         self._writer.append(kind, execution, body)
         self._writer.flush()
         if is_urgent and not self._writer.is_local:

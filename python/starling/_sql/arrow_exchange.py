@@ -52,7 +52,7 @@ class Partitions:
         return self._futures
 
 
-class NumberedFiles(NamedTuple):
+class ParquetFiles(NamedTuple):
     """A table of exactly these Parquet files, with the number of each row's file in `FILE_NUMBER_COLUMN`."""
 
     paths: list[str]
@@ -115,7 +115,7 @@ class StoredRows(list[Future]):
         """The columns with a NULL, if the engine has reported them."""
 
 
-TemporaryTable: TypeAlias = "list[str] | Table | Partitions | NumberedFiles | CsvFiles"
+TemporaryTable: TypeAlias = "list[str] | Table | Partitions | ParquetFiles | CsvFiles"
 """A table for a single query. A list names Parquet files literally: no globs, directories or partition columns."""
 
 
@@ -287,7 +287,7 @@ def _describe_table(name: str, table: TemporaryTable, inputs: list[Task]) -> dic
     if isinstance(table, CsvFiles):
         syntax = {"delimiter": ord(table.delimiter), "nulls": table.nulls}
         return {"csv": {**_describe_paths(table.paths), "schema": _encode_schema(table.schema), **syntax}}
-    if isinstance(table, NumberedFiles):
+    if isinstance(table, ParquetFiles):
         options = {"first_number": table.first_number, "schema_files": table.schema_files}
         return {"parquet": {**_describe_paths(table.paths), "columns": table.columns or {}, **options}}
     if isinstance(table, list):

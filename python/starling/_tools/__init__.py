@@ -16,7 +16,7 @@ from starling._tools import coverage_py, debuggers
 
 
 class Tools(NamedTuple):
-    coverage: coverage_py.Settings | None
+    coverage: coverage_py.CoverageSettings | None
     debug_adapter: debuggers.Adapter | None
 
     @classmethod
@@ -34,7 +34,7 @@ def start_in_worker(description: str, warn: Callable[[str], None]) -> None:
     problems = []
     if coverage is not None:
         try:
-            coverage_py.start(coverage_py.Settings(*coverage))
+            coverage_py.start(coverage_py.CoverageSettings(*coverage))
         except Exception as error:
             problems.append(f"coverage.py cannot measure tasks: {error!r}. With processes=False, it needs no help")
     if adapter is not None:

@@ -18,13 +18,13 @@ _SAVE_SHARE_MAX: Final = 0.2
 """The share of its time that a process may spend on saving after tasks."""
 
 
-class Settings(NamedTuple):
+class CoverageSettings(NamedTuple):
     package_folder: str
     config_file: str | None
     data_file: str
 
 
-def find_settings() -> Settings | None:
+def find_settings() -> CoverageSettings | None:
     """`None` unless this program is being measured with that setting."""
     coverage: Any = sys.modules.get("coverage")
     current = getattr(getattr(coverage, "Coverage", None), "current", None)
@@ -34,10 +34,10 @@ def find_settings() -> Settings | None:
         return None
     data_file = os.path.abspath(measurement.get_option("run:data_file"))
     # coverage.py sets this variable for the children of `multiprocessing`.
-    return Settings(os.path.dirname(coverage.__path__[0]), os.environ.get("COVERAGE_RCFILE"), data_file)
+    return CoverageSettings(os.path.dirname(coverage.__path__[0]), os.environ.get("COVERAGE_RCFILE"), data_file)
 
 
-def start(settings: Settings) -> None:
+def start(settings: CoverageSettings) -> None:
     """Measures this process into a data file of its own, for `coverage combine`."""
     coverage = import_from(settings.package_folder, "coverage")
     # With `patch = subprocess`, it has started by itself.

@@ -14,7 +14,7 @@ from starling._frames.plan import nodes
 from starling._frames.plan.costs import CostModel
 from starling._frames.plan.fragment import Fragment
 from starling._frames.plan.nodes import Plan, PlanRequest, TaskNode
-from starling._frames.plan.outcomes import Done, PlanOutdated, ReplanReason, TasksReason, UseTasks
+from starling._frames.plan.outcomes import FinishedPlan, PlanOutdated, ReplanReason, TasksReason, UseTasks
 from starling._frames.run.loop import make_plan, run_loop
 from starling._frames.translate.translator import Translator
 from starling.errors import ClusterLost, NativeWarning
@@ -75,11 +75,11 @@ def test_a_finding_leads_to_a_new_plan(rows):
         plans.append(plan)
         if len(plans) == 1:
             raise PlanOutdated(ReplanReason.DTYPES)
-        return Done(plan, [])
+        return FinishedPlan(plan, [])
 
     plans = []
     outcome = run_loop(Plan.empty(request_for(rows.x.sum())), execute)
-    assert isinstance(outcome, Done)
+    assert isinstance(outcome, FinishedPlan)
     assert outcome.plan is plans[1]
     assert plans[0].translator is not plans[1].translator
 

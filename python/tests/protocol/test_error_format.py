@@ -45,9 +45,9 @@ def caught(function: Callable[..., object], *args: Any) -> BaseException:
 def sent(error: BaseException, has_file: bool = True) -> Any:
     files: list[bytes] = []
 
-    def store(records: bytes) -> error_format.Location:
+    def store(records: bytes) -> error_format.UncutRecordsFile:
         files.append(records)
-        return error_format.Location("tcp://worker", "name", len(records))
+        return error_format.UncutRecordsFile("tcp://worker", "name", len(records))
 
     text, packed = error_format.pack(error, store if has_file else None)
     assert len(packed) <= SCHEDULER_BYTES_MAX
@@ -291,7 +291,9 @@ def test_an_error_that_an_earlier_release_has_stored_loads() -> None:
 def test_an_earlier_release_finds_the_pickle_that_it_knows(nbytes: int) -> None:
     original = caught(with_cause)
     original.body = noise(nbytes)
-    _, packed = error_format.pack(original, lambda records: error_format.Location("worker", "name", len(records)))
+    _, packed = error_format.pack(
+        original, lambda records: error_format.UncutRecordsFile("worker", "name", len(records))
+    )
     pickled, entries, cause = plain_pickles.loads(packed)
     assert (pickle.loads(pickled).args, pickle.loads(pickled).body == original.body) == (("no share",), nbytes < 10**5)
     assert entries[-1] == (__file__, with_cause.__code__.co_firstlineno + 1, "with_cause")

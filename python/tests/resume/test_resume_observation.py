@@ -345,7 +345,7 @@ def test_a_lost_record_of_a_task_invalidates_its_dependents(job: Job) -> None:
             assert program(client) == text
         for index in job.folder.glob("journal/*/*.index"):
             seed, (found, _) = records.checksum_seed(index.name), records.decode(index.name, index.read_bytes())
-            kept = (records.encode(seed, *it) for it in found if it[0] != records.Kind.EXECUTION)
+            kept = (records.encode(seed, *it) for it in found if it[0] != records.RecordKind.EXECUTION)
             index.write_bytes(b"".join([records.header(), *kept]))
 
 
@@ -529,9 +529,9 @@ def test_what_release_0_2_has_set_aside_goes_back_unless_something_newer_is_ther
     for file in folder.iterdir():
         old = [records.header()]
         for kind, key, body in records.decode(file.name, file.read_bytes())[0]:
-            if kind == records.Kind.MANIFEST:
+            if kind == records.RecordKind.MANIFEST:
                 body = records.encode_json({**json.loads(body), "text": None})
-            if kind <= records.Kind.ABSORBED:
+            if kind <= records.RecordKind.ABSORBED:
                 old.append(records.encode(records.checksum_seed(file.name), kind, key, body))
         file.write_bytes(b"".join(old))
     (folder / "undone").mkdir()
@@ -550,7 +550,7 @@ def test_a_journal_of_format_1_is_used_after_a_warning(job: Job) -> None:
     job.run(function, [1, 2])
     for file in job.folder.glob("journal/*/1*"):
         seed, (found, _) = records.checksum_seed(file.name), records.decode(file.name, file.read_bytes())
-        kept = (records.encode(seed, *it) for it in found if it[0] <= records.Kind.MANIFEST)
+        kept = (records.encode(seed, *it) for it in found if it[0] <= records.RecordKind.MANIFEST)
         file.write_bytes(b"".join([records.header(1), *kept]))
     with pytest.warns(RuntimeWarning, match="a release that did not observe what tasks read"):
         assert job.run(function, [1, 2]) == ([1, 2], 0)
@@ -576,7 +576,7 @@ def test_records_outlast_an_outage(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         raise OSError(5, "unavailable")
 
     folder, failures = open_folder(tmp_path if is_local else f"memory:/{tmp_path}"), []
-    manifest = records.encode(records.checksum_seed("1.manifest"), records.Kind.MANIFEST, records.NO_KEY, b"{}")
+    manifest = records.encode(records.checksum_seed("1.manifest"), records.RecordKind.MANIFEST, records.NO_KEY, b"{}")
     folder.write("1.manifest", records.header() + manifest)
     writer = Writer(Destination(folder.location, 1, None), failures.append)
     for number in range(3):
@@ -585,7 +585,7 @@ def test_records_outlast_an_outage(tmp_path: Path, monkeypatch: pytest.MonkeyPat
                 patch.setattr(
                     *((os, "pwrite") if is_local else (fsspec.get_filesystem_class("memory"), "pipe_file")), fail
                 )
-            writer.append(records.Kind.NOTE, bytes([number]) * 16, b"note")
+            writer.append(records.RecordKind.NOTE, bytes([number]) * 16, b"note")
             assert writer.sync() == (number != 1)
     writer.end_segment()
     saved = contents.read_job(folder)

@@ -18,8 +18,8 @@ from resume_kills import TIMEOUT_SECONDS, kill_all, terminate_all
 from resume_programs import PACKAGE
 
 from starling._resume.effects.appends import AppendedBytes
-from starling._resume.effects.effect import Effect, Status
-from starling._resume.journal.executions import Change, Execution, Operation, Span
+from starling._resume.effects.effect import Effect, EffectStatus
+from starling._resume.journal.executions import Change, Execution, FileOperation, Span
 
 pytestmark = [pytest.mark.full_program, pytest.mark.linux_only]
 
@@ -243,14 +243,14 @@ def test_the_rows_of_concurrent_tasks_are_found(tmp_path: Path) -> None:
             # These tasks see the same size, and then write in any order.
             rows = [b"%d\n" % generator.choice([1, 11, 2]) for _ in range(generator.randint(1, 3))]
             for row in rows:
-                change = Change(Operation.APPEND, str(path), f"{len(text)}:0", 0, row)
+                change = Change(FileOperation.APPEND, str(path), f"{len(text)}:0", 0, row)
                 span = Span(str(path), 0, change.before, len(text), len(row), 0, row)
                 effects.append(Effect(Execution(has_ended=True), change, str(path), {0: span}))
             rows += generator.choice([[], [], [b"21\n"]])
             text += b"".join(generator.sample(rows, len(rows)))
         path.write_bytes(text)
         appended = AppendedBytes(str(path), effects)
-        assert set(appended.statuses.values()) == {Status.PRESENT}
+        assert set(appended.statuses.values()) == {EffectStatus.PRESENT}
         chosen = generator.sample(effects, generator.randint(1, len(effects)))
         found = b"".join(text[start:end] for start, end in appended.ranges_of(chosen))
         assert sorted(found.splitlines(keepends=True)) == sorted(effect.change.data for effect in chosen)

@@ -43,7 +43,7 @@ class Batch:
     output_bytes: float
 
 
-class Grouper:
+class BatchGrouper:
     def __init__(self, table: TaskTable, sizes: Sizes, kept: Collection[int], is_local: bool) -> None:
         """The results of the `kept` tasks are needed by themselves."""
         self._table = table

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from starling._blocks.batches.grouping import Batch, Grouper
+from starling._blocks.batches.grouping import Batch, BatchGrouper
 from starling._blocks.batches.loads import Loads
 from starling._blocks.batches.recipes import Recipes
 from starling._blocks.batches.running import run_batch
@@ -54,7 +54,9 @@ def batch_small_tasks(graph: TaskGraph, target: TargetCluster, compiler: Compile
     recipes = Recipes(table)
     loads = Loads(graph, table, sizes, recipes, target.expected_threads)
     kept = set(np.flatnonzero(table.select_keys(graph.kept_keys())).tolist())
-    batches = Grouper(table, sizes, kept, target.is_local).group(loads.find(fusible), functools.cache(loads.can_pick))
+    batches = BatchGrouper(table, sizes, kept, target.is_local).group(
+        loads.find(fusible), functools.cache(loads.can_pick)
+    )
     if batches:
         _replace_tasks(graph, table, recipes, batches)
 

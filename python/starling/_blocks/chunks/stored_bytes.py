@@ -71,7 +71,7 @@ class InMemory(NamedTuple):
         target[:] = self.data
 
 
-class Extent(NamedTuple):
+class ChunkExtent(NamedTuple):
     """Where the chunk of a piece is in its file or shard."""
 
     piece: Piece
@@ -83,7 +83,7 @@ class Extent(NamedTuple):
 class _Request:
     start: int
     stop: int
-    extents: list[Extent]
+    extents: list[ChunkExtent]
 
 
 class RemoteObject(NamedTuple):
@@ -92,7 +92,7 @@ class RemoteObject(NamedTuple):
     """A store of Zarr, or an open file of fsspec, which needs no key."""
     key: str
 
-    def expect(self, extents: Sequence[Extent]) -> None:
+    def expect(self, extents: Sequence[ChunkExtent]) -> None:
         ranges = [ByteRange(request.start, request.stop) for request in _merge_neighbours(extents)]
         self.fetcher.expect_ranges(self.source, self.key, ranges)
 
@@ -103,7 +103,9 @@ class RemoteObject(NamedTuple):
         return InMemory(data)
 
 
-def read_extents(container: Stored | RemoteObject, extents: Sequence[Extent]) -> Iterator[tuple[Extent, Stored]]:
+def read_extents(
+    container: Stored | RemoteObject, extents: Sequence[ChunkExtent]
+) -> Iterator[tuple[ChunkExtent, Stored]]:
     """In any order."""
     if not isinstance(container, RemoteObject):
         for extent in extents:
@@ -116,7 +118,7 @@ def read_extents(container: Stored | RemoteObject, extents: Sequence[Extent]) ->
             yield extent, response.section(extent.start - request.start, extent.size)
 
 
-def _merge_neighbours(extents: Sequence[Extent]) -> list[_Request]:
+def _merge_neighbours(extents: Sequence[ChunkExtent]) -> list[_Request]:
     requests: list[_Request] = []
     for extent in sorted(extents, key=lambda extent: extent.start):
         stop = extent.start + extent.size

@@ -21,7 +21,7 @@ Block: TypeAlias = "Lazy | Array"
 _FIRST_TWO: Final = (slice(2),) * 64
 
 
-class Operation(enum.IntEnum):
+class EngineOperation(enum.IntEnum):
     """The numbers are those of the library."""
 
     COPY = 0
@@ -46,7 +46,7 @@ class Lazy:
 
     def __init__(
         self,
-        operation: Operation,
+        operation: EngineOperation,
         inputs: Sequence[Block],
         shape: tuple[int, ...],
         sample: Array,
@@ -59,9 +59,9 @@ class Lazy:
         self.inputs = inputs
         self.shape = shape
         self.loop = loop
-        """Set for `Operation.LOOP`."""
+        """Set for `EngineOperation.LOOP`."""
         self.windows = windows
-        """Set for `Operation.WINDOWS`."""
+        """Set for `EngineOperation.WINDOWS`."""
         self.sample = sample
         """What the original function gives for the first two elements along each axis. It has the block's dtype, and
         its order of axes in memory. Blocks share samples, so the elements mean nothing."""
@@ -79,7 +79,7 @@ class Lazy:
                 self.cost += block.size > 1
                 is_broadcast = not all(block.strides)
                 self.held[id(block)] = 0 if is_broadcast else block.nbytes
-        if operation is Operation.WINDOWS:
+        if operation is EngineOperation.WINDOWS:
             # Its input is computed once, and then only read.
             self.cost = 1
 
@@ -151,7 +151,7 @@ def narrow_of(block: Block) -> Block:
         return block
     if block.array is not None:
         return block.array
-    if block.operation in (Operation.CAST, Operation.COPY) and type(block.inputs[0]) is np.ndarray:
+    if block.operation in (EngineOperation.CAST, EngineOperation.COPY) and type(block.inputs[0]) is np.ndarray:
         return block.inputs[0]
     return block
 
@@ -160,7 +160,7 @@ def widen(narrow: Array, dtype: DTypeLike) -> Block:
     """The inverse of :func:`narrow_of`."""
     if narrow.dtype == dtype:
         return narrow
-    return Lazy(Operation.CAST, (narrow,), narrow.shape, np.zeros_like(sample_of(narrow), dtype))
+    return Lazy(EngineOperation.CAST, (narrow,), narrow.shape, np.zeros_like(sample_of(narrow), dtype))
 
 
 def is_plain(value: object) -> TypeGuard[Array]:
@@ -190,4 +190,4 @@ def sample_of(block: Block) -> Array:
 def borrow(view: Block) -> Lazy:
     """Stands for `view.copy()`. Passes read the view itself."""
     library.require_kernels()
-    return Lazy(Operation.COPY, (view,), view.shape, sample_of(view).copy(), cost=0)
+    return Lazy(EngineOperation.COPY, (view,), view.shape, sample_of(view).copy(), cost=0)

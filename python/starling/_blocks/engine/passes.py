@@ -13,7 +13,7 @@ from numpy.lib.stride_tricks import sliding_window_view
 
 from starling._blocks.decline import is_dry_run, require, require_values
 from starling._blocks.engine import library
-from starling._blocks.engine.lazy import Array, Block, Lazy, LazyList, Operation, Partial, sample_of, zeros_for
+from starling._blocks.engine.lazy import Array, Block, EngineOperation, Lazy, LazyList, Partial, sample_of, zeros_for
 from starling._blocks.engine.library import TYPES
 from starling.errors import NativeError
 
@@ -65,7 +65,7 @@ def force(value: object) -> Any:
         return value
     if value.array is not None:
         return value.array
-    if value.operation is Operation.WINDOWS and not value.sample.flags.writeable:
+    if value.operation is EngineOperation.WINDOWS and not value.sample.flags.writeable:
         value.array = view_windows(value)
     elif is_dry_run():
         return zeros_for(value)
@@ -78,9 +78,9 @@ def force(value: object) -> Any:
 
 def view_of(block: Block) -> Array:
     """The block's elements in any layout, only for reading. A pending copy is not made."""
-    while type(block) is Lazy and block.operation is Operation.COPY and block.array is None:
+    while type(block) is Lazy and block.operation is EngineOperation.COPY and block.array is None:
         block = block.inputs[0]
-    if type(block) is Lazy and block.operation is Operation.WINDOWS and block.array is None:
+    if type(block) is Lazy and block.operation is EngineOperation.WINDOWS and block.array is None:
         return view_windows(block)
     return force(block)
 
@@ -102,7 +102,7 @@ def view_windows(block: Lazy) -> Array:
 
 def store(block: Block, target: Array) -> None:
     """Computes a block into an aligned array of its dtype and shape, which overlaps none of its inputs."""
-    while type(block) is Lazy and block.operation is Operation.COPY and block.array is None:
+    while type(block) is Lazy and block.operation is EngineOperation.COPY and block.array is None:
         block = block.inputs[0]
     if type(block) is not Lazy or block.array is not None or is_dry_run():
         return np.copyto(target, force(block))
@@ -185,13 +185,13 @@ class _Plan:
         return self._array_count - 1
 
     def _add_step(self, block: Block) -> int:
-        while type(block) is Lazy and (block.array is not None or block.operation is Operation.COPY):
+        while type(block) is Lazy and (block.array is not None or block.operation is EngineOperation.COPY):
             block = block.inputs[0] if block.array is None else block.array
         if id(block) in self._numbers:
             return self._numbers[id(block)]
         name = None
         self._alive.append(block)
-        if type(block) is not Lazy or block.operation is Operation.WINDOWS:
+        if type(block) is not Lazy or block.operation is EngineOperation.WINDOWS:
             self._steps += (
                 TYPES[block.dtype],
                 0,
@@ -204,7 +204,7 @@ class _Plan:
             if block.loop is not None:
                 self._steps += block.loop.addresses
                 name = block.loop.name
-            elif block.operation is Operation.CAST:
+            elif block.operation is EngineOperation.CAST:
                 name = "cast"
         self._names.append(name)
         return self._numbers.setdefault(id(block), len(self._names) - 1)

@@ -21,14 +21,14 @@ _NETWORK_SERIES_MIN: Final = 16
 """With fewer series, most of the network's lanes are idle."""
 
 
-class Selection(NamedTuple):
+class RankSelection(NamedTuple):
     values: Array
     """For each row of ranks, an array with the kept axes. It has NaN for a series without numbers."""
     counts: Array
     """The number of elements of each series that are not NaN."""
 
 
-def select(block: Block, axes: Sequence[int], find_ranks: RankFinder, members: Array | None = None) -> Selection:
+def select(block: Block, axes: Sequence[int], find_ranks: RankFinder, members: Array | None = None) -> RankSelection:
     """For floats. With `members`, a series has only these indices of its single axis.
 
     Declines values between which an interpolation may overflow, since libraries then differ.
@@ -49,10 +49,12 @@ def select(block: Block, axes: Sequence[int], find_ranks: RankFinder, members: A
     limit = np.finfo(values.dtype).max / 2
     may_overflow = np.fmax.reduce(values, None) > limit or np.fmin.reduce(values, None) < -limit
     require_values(not may_overflow, "the interpolation may overflow")
-    return Selection(values, counts)
+    return RankSelection(values, counts)
 
 
-def _select_by_network(array: Array, axes: Sequence[int], find_ranks: RankFinder, members: Array | None) -> Selection:
+def _select_by_network(
+    array: Array, axes: Sequence[int], find_ranks: RankFinder, members: Array | None
+) -> RankSelection:
     kept = [axis for axis in axes_in_memory(array) if axis not in axes]
     row_offsets = _offsets(array, kept[:-1])
     member_offsets = _offsets(array, axes)
@@ -71,7 +73,7 @@ def _select_by_network(array: Array, axes: Sequence[int], find_ranks: RankFinder
     )
     library.find_kernel("select_ranks")(selection)
     order = np.argsort(kept)
-    return Selection(values.transpose(0, *(order + 1)), counts.transpose(*order))
+    return RankSelection(values.transpose(0, *(order + 1)), counts.transpose(*order))
 
 
 def _offsets(array: Array, axes: Sequence[int]) -> Array:
@@ -82,7 +84,7 @@ def _offsets(array: Array, axes: Sequence[int]) -> Array:
     return offsets
 
 
-def _select_by_sort(block: Block, axes: Sequence[int], find_ranks: RankFinder) -> Selection:
+def _select_by_sort(block: Block, axes: Sequence[int], find_ranks: RankFinder) -> RankSelection:
     kept = [axis for axis in range(block.ndim) if axis not in axes]
     moved = steps.transpose(block, [*kept, *axes])
     shape = moved.shape[: len(kept)]
@@ -95,7 +97,7 @@ def _select_by_sort(block: Block, axes: Sequence[int], find_ranks: RankFinder) -
     is_ragged = np.isnan(rows[:, -1]) & (counts > 0)
     counts[is_ragged] -= np.isnan(rows[is_ragged]).sum(1)
     values = rows[np.arange(len(rows)), _ranks_for(counts, find_ranks)]
-    return Selection(values.reshape(-1, *shape), counts.reshape(shape))
+    return RankSelection(values.reshape(-1, *shape), counts.reshape(shape))
 
 
 def _ranks_for(counts: Array, find_ranks: RankFinder) -> Array:

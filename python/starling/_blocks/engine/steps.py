@@ -17,8 +17,8 @@ from starling._blocks.engine.lazy import (
     Array,
     Block,
     DType,
+    EngineOperation,
     Lazy,
-    Operation,
     Windows,
     as_block,
     is_plain,
@@ -63,7 +63,7 @@ def apply(ufunc: Any, *arguments: object, warns_as: str | None = None) -> Lazy:
     if ufunc.__name__ in _SLOW_FOR_CONSTANTS:
         inputs = [_expand(operand, shape) if operand.size == 1 < math.prod(shape) else operand for operand in inputs]
     loop = loop if warns_as is None or loop.name is None else loop._replace(name=warns_as)
-    return Lazy(Operation.LOOP, inputs, shape, sample, loop=loop, cost=_COSTS.get(ufunc.__name__, _OTHER_COST))
+    return Lazy(EngineOperation.LOOP, inputs, shape, sample, loop=loop, cost=_COSTS.get(ufunc.__name__, _OTHER_COST))
 
 
 @functools.lru_cache(_FORMS_MAX, typed=True)
@@ -78,7 +78,7 @@ def _choose_loop(ufunc: Any, *operand_types: object) -> tuple[tuple[DType, ...],
 def apply_own(loop: library.Loop, inputs: Sequence[Block], dtype: DTypeLike) -> Lazy:
     """A step of the library. The inputs have its types, and the first one has the shape of the result."""
     sample = np.zeros_like(sample_of(inputs[0]), dtype)
-    return Lazy(Operation.LOOP, inputs, inputs[0].shape, sample, loop=loop, cost=_OTHER_COST)
+    return Lazy(EngineOperation.LOOP, inputs, inputs[0].shape, sample, loop=loop, cost=_OTHER_COST)
 
 
 def where(condition: object, chosen: object, other: object) -> Lazy:
@@ -87,7 +87,7 @@ def where(condition: object, chosen: object, other: object) -> Lazy:
         return moved
     dtypes = np.dtype(bool), sample.dtype, sample.dtype
     inputs = [_convert(operand, dtype, shape) for operand, dtype in zip(operands, dtypes, strict=True)]
-    return Lazy(Operation.SELECT, inputs, shape, sample)
+    return Lazy(EngineOperation.SELECT, inputs, shape, sample)
 
 
 def cast(block: object, dtype: DTypeLike) -> Block:
@@ -100,12 +100,12 @@ def cast(block: object, dtype: DTypeLike) -> Block:
     require(block.dtype.kind != "f" or dtype.kind in "bf", "casts of floats to integers depend on the machine")
     library.require_kernels()
     sample = np.zeros_like(sample_of(block), dtype)
-    if type(block) is Lazy and block.operation is Operation.WINDOWS:
+    if type(block) is Lazy and block.operation is EngineOperation.WINDOWS:
         (below,) = block.inputs
         # A large block of a wider type takes longer to read than to cast again.
         if dtype.itemsize <= block.dtype.itemsize or below.size <= _CACHED_ELEMENTS_MAX:
-            return Lazy(Operation.WINDOWS, (cast(below, dtype),), block.shape, sample, windows=block.windows)
-    return Lazy(Operation.CAST, (block,), block.shape, sample)
+            return Lazy(EngineOperation.WINDOWS, (cast(below, dtype),), block.shape, sample, windows=block.windows)
+    return Lazy(EngineOperation.CAST, (block,), block.shape, sample)
 
 
 def transpose(block: Block, axes: Sequence[int], done: dict[int, Lazy] | None = None) -> Block:
@@ -115,10 +115,10 @@ def transpose(block: Block, axes: Sequence[int], done: dict[int, Lazy] | None = 
     if type(block) is not Lazy or block.array is not None:
         return _transpose_array(force(block), axes)
     sample = _transpose_array(block.sample, axes)
-    if block.operation is Operation.WINDOWS:
+    if block.operation is EngineOperation.WINDOWS:
         view = transpose(view_windows(block), axes)
         is_view = not block.sample.flags.writeable
-        return view if is_view else Lazy(Operation.COPY, (view,), view.shape, sample, cost=0)
+        return view if is_view else Lazy(EngineOperation.COPY, (view,), view.shape, sample, cost=0)
     done = {} if done is None else done
     if id(block) not in done:
         shape = (1,) * (len(axes) - block.ndim) + block.shape
@@ -142,21 +142,21 @@ def windows(block: Block, lengths: tuple[int, ...], axes: tuple[int, ...]) -> La
     whole = np.zeros_like(sample_of(block), shape=tuple(map(min, grown, block.shape)))
     require(len(set(axes)) == len(axes), "an axis has several windows")
     sample = sample_of(sliding_window_view(whole, lengths, axes))
-    return Lazy(Operation.WINDOWS, (block,), shape, sample, windows=Windows(lengths, axes))
+    return Lazy(EngineOperation.WINDOWS, (block,), shape, sample, windows=Windows(lengths, axes))
 
 
 def _below_windows(step: Callable[..., Block], operands: Sequence[Operand], sample: Array) -> Lazy | None:
     """The windows of the step's result, if all its operands are constants or the same kind of windows."""
     blocks = []
     for operand in operands:
-        if type(operand) is Lazy and operand.operation is Operation.WINDOWS:
+        if type(operand) is Lazy and operand.operation is EngineOperation.WINDOWS:
             blocks.append(operand)
         elif getattr(operand, "ndim", 0):
             return None
     if len({(block.shape, block.windows) for block in blocks}) > 1:
         return None
     result = step(*(operand.inputs[0] if type(operand) is Lazy else operand for operand in operands))
-    return Lazy(Operation.WINDOWS, (result,), blocks[0].shape, sample, windows=blocks[0].windows)
+    return Lazy(EngineOperation.WINDOWS, (result,), blocks[0].shape, sample, windows=blocks[0].windows)
 
 
 def _prepare(function: Callable[..., Any], arguments: Sequence[object]) -> tuple[list[Operand], tuple[int, ...], Array]:
@@ -217,7 +217,7 @@ def _holds_too_much(block: Lazy) -> bool:
 def _expand(constant: Block, shape: tuple[int, ...]) -> Lazy:
     """A cast gives each element its own address."""
     repeated = np.broadcast_to(force(constant), shape)
-    return Lazy(Operation.CAST, (repeated,), shape, sample_of(repeated), cost=0)
+    return Lazy(EngineOperation.CAST, (repeated,), shape, sample_of(repeated), cost=0)
 
 
 def _convert(operand: Operand, dtype: DType, shape: tuple[int, ...]) -> Block:

@@ -7,12 +7,12 @@ from typing import Final, TypeAlias
 
 import numpy as np
 
-from starling._blocks.engine.lazy import Array, Block, Lazy, Operation
+from starling._blocks.engine.lazy import Array, Block, EngineOperation, Lazy
 from starling._blocks.engine.passes import force
 
 BasicIndex: TypeAlias = tuple[int | slice | None, ...]
 
-_ELEMENTWISE: Final = (Operation.COPY, Operation.LOOP, Operation.CAST, Operation.SELECT)
+_ELEMENTWISE: Final = (EngineOperation.COPY, EngineOperation.LOOP, EngineOperation.CAST, EngineOperation.SELECT)
 
 
 def keeps_elements(index: BasicIndex, shape: tuple[int, ...]) -> bool:

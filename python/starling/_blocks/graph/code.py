@@ -16,7 +16,7 @@ import starling._blocks.rules  # noqa: F401 - adds the rules to the records of o
 from starling._blocks.graph.direct_calls import direct_calls
 from starling._blocks.graph.preserved_inputs import call_preserves_inputs, parts_of
 from starling._blocks.program import UNKNOWN_USES, Call
-from starling._dask_compat.flat_tasks import Kind, Operand, Structure
+from starling._dask_compat.flat_tasks import Operand, OperandKind, Structure
 from starling._dask_compat.joins import Facts, Reads, Writes
 from starling._dask_compat.known_functions import Access, CallRole, record_of
 
@@ -169,20 +169,20 @@ def compile_calls(structure: Structure, input_count: int, literals: Sequence[obj
     """Compiles a flattened task."""
     registers: dict[Operand, int] = {}
     for index in range(input_count):
-        registers[Kind.INPUT, index] = index
+        registers[OperandKind.INPUT, index] = index
     for index in range(len(literals)):
-        registers[Kind.LITERAL, index] = input_count + index
+        registers[OperandKind.LITERAL, index] = input_count + index
 
     instructions = []
     for call_index, (unresolved_operands, keywords) in direct_calls(structure, literals).items():
         operands = [structure.resolve(operand) for operand in unresolved_operands]
         # The first operand is the function, which is always a literal.
-        function, *literal_arguments = [literals[index] for kind, index in operands if kind == Kind.LITERAL]
+        function, *literal_arguments = [literals[index] for kind, index in operands if kind == OperandKind.LITERAL]
         positional_count = len(operands) - 1 - len(keywords)
         preserves_inputs = call_preserves_inputs(function, positional_count, keywords, literal_arguments)
         operand_registers = tuple(registers[operand] for operand in operands)
         instructions.append(_make_instruction(function, operand_registers, keywords, preserves_inputs))
-        registers[Kind.CALL, call_index] = len(registers)
+        registers[OperandKind.CALL, call_index] = len(registers)
     result = registers[structure.resolve(structure.result)]
     return TaskCode(input_count, len(literals), tuple(instructions), results=(result,))
 

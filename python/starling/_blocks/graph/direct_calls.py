@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from starling._dask_compat.flat_tasks import FlatCall, Kind, Operand, Structure
+from starling._dask_compat.flat_tasks import FlatCall, Operand, OperandKind, Structure
 from starling._dask_compat.known_functions import known_name
 
 _CONTAINERS: Final = ("dask:NestedContainer.to_container", "dask:_identity_cast")
@@ -19,7 +19,7 @@ def direct_calls(structure: Structure, literals: Sequence[object]) -> dict[int, 
             continue
         _, function, args, kwargs = operands
         items = _items_of(args, structure, literals)
-        if function[0] != Kind.LITERAL or items is None or _items_of(kwargs, structure, literals) != ():
+        if function[0] != OperandKind.LITERAL or items is None or _items_of(kwargs, structure, literals) != ():
             continue
         constructor = structure.calls[args[1]][0][-1]
         if literals[constructor[1]] is list:
@@ -32,7 +32,7 @@ def direct_calls(structure: Structure, literals: Sequence[object]) -> dict[int, 
 def _items_of(operand: Operand, structure: Structure, literals: Sequence[object]) -> tuple[Operand, ...] | None:
     """`None` unless the operand is a nested call that builds a container, whose only keyword is its constructor."""
     kind, index = operand
-    if kind != Kind.CALL:
+    if kind != OperandKind.CALL:
         return None
     operands, keywords = structure.calls[index]
     is_container = known_name(literals[operands[0][1]]) in _CONTAINERS and len(keywords) == 1

@@ -10,7 +10,7 @@ from starling._blocks.graph.code import TaskCode
 from starling._blocks.graph.forms import CompiledLayer, Form
 from starling._blocks.graph.table import TaskTable
 from starling._blocks.program import StoredProgram, run_program
-from starling._dask_compat.flat_tasks import FlatTask, Kind, Pattern, Structure
+from starling._dask_compat.flat_tasks import FlatTask, OperandKind, Pattern, Structure
 from starling._dask_compat.graphs import GraphNode, Task, TaskRef
 from starling._dask_compat.lazy_tasks import LayerTask
 from starling._graph.graph import Key
@@ -65,7 +65,7 @@ class ProgramLayer(CompiledLayer):
 
 @functools.lru_cache(64)
 def _structure_of_call(input_count: int, literal_count: int) -> Structure:
-    literals = [(Kind.LITERAL.value, at) for at in range(_LEADING_LITERALS + literal_count)]
-    inputs = [(Kind.INPUT.value, at) for at in range(input_count)]
+    literals = [(OperandKind.LITERAL.value, at) for at in range(_LEADING_LITERALS + literal_count)]
+    inputs = [(OperandKind.INPUT.value, at) for at in range(input_count)]
     operands = (*literals[:_LEADING_LITERALS], *inputs, *literals[_LEADING_LITERALS:])
-    return Structure(calls=((operands, ()),), bindings=(), result=(Kind.CALL.value, 0))
+    return Structure(calls=((operands, ()),), bindings=(), result=(OperandKind.CALL.value, 0))

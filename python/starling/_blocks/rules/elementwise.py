@@ -9,7 +9,7 @@ import numpy as np
 
 from starling._blocks.decline import require, require_values
 from starling._blocks.engine import library, steps
-from starling._blocks.engine.lazy import Array, Block, DType, Lazy, Operation, as_block, sample_of
+from starling._blocks.engine.lazy import Array, Block, DType, EngineOperation, Lazy, as_block, sample_of
 from starling._blocks.engine.passes import force, try_force
 from starling._blocks.rules.declaring import Original, example, pure
 from starling._dask_compat import block_functions
@@ -102,7 +102,7 @@ def astype(_: Original, block: object, astype_dtype: Any, copy: bool = True) -> 
         return _truncate(block, np.dtype(astype_dtype))
     if (result := steps.cast(block, astype_dtype)) is not block or not copy:
         return result
-    return Lazy(Operation.COPY, (block,), block.shape, sample_of(block).copy("K"), cost=0)
+    return Lazy(EngineOperation.COPY, (block,), block.shape, sample_of(block).copy("K"), cost=0)
 
 
 def _truncate(block: Block, dtype: DType) -> Array:

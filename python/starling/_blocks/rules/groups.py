@@ -21,9 +21,9 @@ from starling._blocks.engine.folds import count_dtype_for, fold
 from starling._blocks.engine.lazy import (
     Array,
     Block,
+    EngineOperation,
     Lazy,
     LazyList,
-    Operation,
     Partial,
     as_block,
     is_plain,
@@ -176,7 +176,7 @@ def _takes_narrow_counts(agg: Any) -> bool:
 
 def _keep_narrow(counts: Any) -> Any:
     """The counts in their small dtype. Any other lazy block is copied, since other tasks may read its array."""
-    is_widened = type(counts) is Lazy and counts.operation is Operation.CAST
+    is_widened = type(counts) is Lazy and counts.operation is EngineOperation.CAST
     return narrow_of(counts) if is_widened else force(counts)
 
 

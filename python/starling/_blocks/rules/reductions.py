@@ -14,7 +14,7 @@ import numpy as np
 from starling._blocks.decline import require, require_values
 from starling._blocks.engine import lazy, steps
 from starling._blocks.engine.folds import axes_of, count_dtype_for, count_true, fold
-from starling._blocks.engine.lazy import Array, Block, DType, Lazy, Operation, Partial, as_block, sample_of
+from starling._blocks.engine.lazy import Array, Block, DType, EngineOperation, Lazy, Partial, as_block, sample_of
 from starling._blocks.engine.passes import MAX, MIN, SUM, Fold, force
 from starling._blocks.rules.declaring import Original, example, pure
 from starling._dask_compat.known_functions import Example, Rounding, Rule, find_function, known_name
@@ -46,7 +46,7 @@ def reduce(
     elif keepdims and kind in (MIN, MAX) and all(block.shape[at] == 1 for at in axes):
         # As after `isin`, or for blocks of one time step.
         values = steps.cast(block, result_dtype)
-        return Lazy(Operation.COPY, (values,), values.shape, sample_of(values).copy("K"), cost=0)
+        return Lazy(EngineOperation.COPY, (values,), values.shape, sample_of(values).copy("K"), cost=0)
     else:
         result, _ = fold(steps.cast(block, result_dtype), axes, kind, skips_nan)
     return lazy.widen(result if keepdims else result.squeeze(axes), result_dtype)

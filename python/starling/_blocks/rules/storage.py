@@ -28,7 +28,7 @@ from starling._worker.store_waits.borrowed_results import final_write
 from starling.errors import FutureCancelledError
 
 
-class Read(NamedTuple):
+class StoreRead(NamedTuple):
     chunks: ZarrReader | NetcdfChunks
     selection: object
     part: Part | None
@@ -46,7 +46,7 @@ class Encoded(NamedTuple):
     decoders: list[Decoder]
 
 
-def plan_read(source: Any, index: Any, asarray: bool = True, lock: Any = None) -> Read:
+def plan_read(source: Any, index: Any, asarray: bool = True, lock: Any = None) -> StoreRead:
     require(asarray and not lock, "the read has a lock of the program")
     part = None
     if type(index) is BlockPart:
@@ -55,7 +55,7 @@ def plan_read(source: Any, index: Any, asarray: bool = True, lock: Any = None) -
     if class_name(source) == "zarr.Array":
         is_reversed = any(type(item) is slice and (item.step or 1) < 0 for item in index)
         require(not is_reversed, "zarr-python refuses a negative step")
-        return Read(ZarrReader(source), index, part, [], source.dtype)
+        return StoreRead(ZarrReader(source), index, part, [], source.dtype)
     unwrapped = xarray_sources.unwrap(source)
     backend = unwrapped.backend
     chunks: ZarrReader | NetcdfChunks
@@ -64,7 +64,7 @@ def plan_read(source: Any, index: Any, asarray: bool = True, lock: Any = None) -
     else:
         require(class_name(backend) in WRAPPERS, f"xarray reads through a {type(backend).__name__}")
         chunks = NetcdfChunks(backend)
-    return Read(chunks, unwrapped.index_in_backend(index), part, unwrapped.decoders, backend.dtype)
+    return StoreRead(chunks, unwrapped.index_in_backend(index), part, unwrapped.decoders, backend.dtype)
 
 
 def _is_basic(index: object) -> bool:

@@ -75,7 +75,7 @@ class Analysis:
         return len({self._dtypes[block.register] for block in blocks}) == 1
 
     def _infer_dtype(self, node: nodes.ArrayNode) -> np.dtype[Any]:
-        if isinstance(node, nodes.Read):
+        if isinstance(node, nodes.ReadNode):
             dtype: np.dtype[Any] = node.source.dtype
         elif isinstance(node, nodes.Elementwise):
             args = [np.empty(0, self._dtypes[arg.register]) if type(arg) is Operand else arg for arg in node.args]
@@ -138,7 +138,7 @@ def _read(call: _Bound) -> Node | None:
             return None
         if type(item) is slice:
             shape.append(len(selected))
-    return nodes.Read(tuple(shape), source, index, options, call.kwargs)
+    return nodes.ReadNode(tuple(shape), source, index, options, call.kwargs)
 
 
 def _is_scalar(value: object) -> bool:
@@ -220,14 +220,14 @@ def _selection(call: _Bound) -> Node | None:
     items = _parse_index(index, operand.shape)
     if call.name == _POINTS:
         (axis,) = options
-        return nodes.Selection(None, call.function, operand, items, options) if positions.is_integer(axis) else None
+        return nodes.SelectionNode(None, call.function, operand, items, options) if positions.is_integer(axis) else None
     if options:
         return None
     list_count = sum(item.is_list for item in items)
     if list_count > 1 or (list_count and any(item.drops_axis for item in items)):
-        return nodes.Selection(None, parts.getitem, operand, items, ())
+        return nodes.SelectionNode(None, parts.getitem, operand, items, ())
     shape = tuple(1 if item.selected is None else len(item.selected) for item in items if not item.drops_axis)
-    return nodes.Selection(shape, parts.getitem, operand, items, ())
+    return nodes.SelectionNode(shape, parts.getitem, operand, items, ())
 
 
 def _parse_index(index: tuple[object, ...], shape: tuple[int, ...]) -> list[Item]:

@@ -45,7 +45,7 @@ class NewCall:
         return needs
 
 
-class Read(NamedTuple):
+class ReadNode(NamedTuple):
     shape: Shape
     source: Any
     block_index: tuple[int | slice, ...]
@@ -142,7 +142,7 @@ class Item(NamedTuple):
         return isinstance(self.selected, np.ndarray)
 
 
-class Selection(NamedTuple):
+class SelectionNode(NamedTuple):
     shape: Shape | None
     """`None` if NumPy pairs a list with others or with integers. No further selection passes through that."""
     function: object
@@ -185,5 +185,5 @@ def _with_slices_for_sorted_lists(index: Sequence[object]) -> tuple[object, ...]
     return tuple(simplified)
 
 
-ArrayNode: TypeAlias = Read | Elementwise | Broadcast | Transposition | Reshape | Concatenation | Selection
+ArrayNode: TypeAlias = ReadNode | Elementwise | Broadcast | Transposition | Reshape | Concatenation | SelectionNode
 Node: TypeAlias = ArrayNode | BlockList

@@ -17,7 +17,7 @@ from starling._blocks.engine.passes import can_report_errors
 from starling._blocks.positions import EVERYTHING, Part
 from starling._blocks.program import NO_RESULT, UNKNOWN_USES, Call, Program
 from starling._blocks.selections.analysis import SELECTIONS, Analysis
-from starling._blocks.selections.nodes import BlockList, Need, NewCall, Node, Selection
+from starling._blocks.selections.nodes import BlockList, Need, NewCall, Node, SelectionNode
 from starling._dask_compat import block_functions
 from starling._dask_compat.known_functions import known_name
 
@@ -111,7 +111,7 @@ class _Demands:
         if part and node.shape and self._is_worthwhile(part, math.prod(node.shape)):
             self.narrowed[register] = part
             return node.narrow(part)
-        return node.narrow(None) if isinstance(node, Selection) else None
+        return node.narrow(None) if isinstance(node, SelectionNode) else None
 
     def _is_worthwhile(self, part: Part, size: int) -> bool:
         is_sliced = all(isinstance(selected, range) for selected in part)

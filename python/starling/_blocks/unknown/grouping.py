@@ -36,7 +36,7 @@ class Group(NamedTuple):
     """How earlier steps relate to the unknown one."""
 
 
-class Grouper:
+class NeighborGrouper:
     def __init__(self, tasks: Tasks, fusible: Collection[Key]) -> None:
         self._tasks = tasks
         self._graph = tasks.graph

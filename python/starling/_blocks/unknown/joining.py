@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from starling._blocks.unknown.grouping import Group, Grouper
+from starling._blocks.unknown.grouping import Group, NeighborGrouper
 from starling._blocks.unknown.tasks import Tasks
 from starling._dask_compat.flat_tasks import FlatTask, Pattern
 from starling._dask_compat.graphs import Task, TaskRef
@@ -26,7 +26,7 @@ def join_neighbors(graph: TaskGraph, target: TargetCluster) -> None:
     layers = tasks.unknown_layers()
     if not layers:
         return
-    grouper = Grouper(tasks, fusible_keys(graph, target))
+    grouper = NeighborGrouper(tasks, fusible_keys(graph, target))
     groups = grouper.find_groups(layers)
     if not groups:
         return

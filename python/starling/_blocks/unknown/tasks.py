@@ -9,7 +9,7 @@ from collections.abc import Collection, Hashable
 from starling._blocks.graph.preserved_inputs import call_preserves_inputs
 from starling._blocks.graph.program_layers import ProgramLayer
 from starling._blocks.program import Program, run_program
-from starling._dask_compat.flat_tasks import FlatTask, Kind
+from starling._dask_compat.flat_tasks import FlatTask, OperandKind
 from starling._dask_compat.foreign_sources import is_foreign_source
 from starling._dask_compat.graphs import TASK_CLASSES, Alias
 from starling._dask_compat.joins import UNEXAMINED, Facts
@@ -110,7 +110,7 @@ def _is_known_program(node: object) -> bool:
 def _preserves_inputs(task: FlatTask) -> bool:
     for call, keywords in task.structure.calls:
         operands = map(task.structure.resolve, call)
-        function, *literals = (task.literals[number] for kind, number in operands if kind == Kind.LITERAL)
+        function, *literals = (task.literals[number] for kind, number in operands if kind == OperandKind.LITERAL)
         if function is run_program:
             preserves_inputs = all(inner.preserves_inputs for inner in Program.load(literals[0]).calls)
         else:

@@ -37,7 +37,7 @@ class TasksReason(enum.Enum):
     """Planning or a query has raised an exception."""
 
 
-class Done(NamedTuple):
+class FinishedPlan(NamedTuple):
     plan: Plan
     roots: list[Expr]
     """The plan's task nodes, with the results of its fragments as inputs. A write leaves None."""

@@ -23,7 +23,7 @@ from starling._dask_compat.expressions import ExprSequence
 from starling._dask_compat.graphs import Alias
 from starling._frames.expressions import Expr, in_one_partition, walk
 from starling._frames.plan.nodes import Plan
-from starling._frames.plan.outcomes import Done, UseTasks
+from starling._frames.plan.outcomes import FinishedPlan, UseTasks
 from starling._frames.run.execution import run_once
 from starling._frames.run.handover import FragmentResult, ResultTables
 from starling._frames.run.loop import run_loop
@@ -170,7 +170,7 @@ class _BackgroundRun:
             outcome = run_loop(self._plan, functools.partial(run_once, self._client))
 
         results = self._fallbacks
-        if isinstance(outcome, Done):
+        if isinstance(outcome, FinishedPlan):
             results = self._choose_results(outcome)
         elif outcome and outcome.error:
             # If an input has failed, the tasks that take over will fail too, and the other inputs are then dropped.
@@ -188,7 +188,7 @@ class _BackgroundRun:
             return [self._client.submit(type(None), pure=False)._task]
         return self._submit_partitions(results)
 
-    def _choose_results(self, outcome: Done) -> list[Expr]:
+    def _choose_results(self, outcome: FinishedPlan) -> list[Expr]:
         """A root comes back unchanged if a later plan has left it wholly to tasks. Its fallback is then used."""
         results = []
         for result, root, fallback in zip(outcome.roots, self._plan.roots, self._fallbacks, strict=True):

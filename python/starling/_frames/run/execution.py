@@ -11,7 +11,7 @@ from starling._frames.checks.self_checks import find_change
 from starling._frames.expressions import Expr
 from starling._frames.plan.fragment import Fragment
 from starling._frames.plan.nodes import Plan
-from starling._frames.plan.outcomes import Done, PlanOutdated, ReplanReason
+from starling._frames.plan.outcomes import FinishedPlan, PlanOutdated, ReplanReason
 from starling._frames.run.finishing import are_built_in
 from starling._frames.run.handover import FromEngine, ResultTables
 from starling._frames.run.plan_tables import PlanTables
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from starling.client import Client
 
 
-def run_once(client: Client, plan: Plan) -> Done:
+def run_once(client: Client, plan: Plan) -> FinishedPlan:
     """Runs the engine's part of a plan, and waits for it.
 
     Raises `PlanOutdated` if another plan may succeed where this one has not, and otherwise the failed query's error.
@@ -41,7 +41,7 @@ def run_once(client: Client, plan: Plan) -> Done:
         # The progress bar shows the time left only during the last work of a computation.
         progress_stage = contextlib.nullcontext() if _is_last_query(plan) else earlier_stage()
         with progress_stage:
-            return Done(plan, run.run())
+            return FinishedPlan(plan, run.run())
     except PlanOutdated as outdated:
         reason = outdated.reason
     except ClusterLost:
@@ -87,7 +87,7 @@ class _PlanRun:
         """The generated names in the statements of the fragments, once those are built."""
 
     def run(self) -> list[Expr]:
-        """Returns the value of `Done.roots`. Raises `StarlingError` if a query fails."""
+        """Returns the value of `FinishedPlan.roots`. Raises `StarlingError` if a query fails."""
         # A query whose result the client can discard runs these checks while it waits.
         if not self._plan.is_client_query():
             self._run_postponed_checks()

@@ -8,7 +8,7 @@ from typing import Final
 
 from starling._frames.checks.self_checks import find_change
 from starling._frames.plan.nodes import Plan, PlanRequest
-from starling._frames.plan.outcomes import Done, PlanOutdated, Replan, ReplanReason, TasksReason, UseTasks
+from starling._frames.plan.outcomes import FinishedPlan, PlanOutdated, Replan, ReplanReason, TasksReason, UseTasks
 from starling._frames.plan.planner import choose_nodes
 from starling._frames.write.writing import PartlyWritten
 from starling.errors import ClusterLost, FutureCancelledError
@@ -19,7 +19,7 @@ _UNRELATED_TO_DATA: Final = (ReplanReason.NEEDS_OPTIMIZER, ReplanReason.WRITE_DE
 """These say nothing about the data. If the next plan has no queries, the computation counts as declined."""
 
 
-def run_loop(plan: Plan, execute: Callable[[Plan], Done | UseTasks]) -> Done | UseTasks:
+def run_loop(plan: Plan, execute: Callable[[Plan], FinishedPlan | UseTasks]) -> FinishedPlan | UseTasks:
     """Begins with this plan, which may be empty. `execute` gets each plan that uses the engine, and may raise
     `PlanOutdated`. An exception leaves the loop only if tasks cannot take over."""
     finding = reason = None
@@ -37,15 +37,15 @@ def run_loop(plan: Plan, execute: Callable[[Plan], Done | UseTasks]) -> Done | U
 
 def make_plan(request: PlanRequest) -> Plan:
     """The first plan that would run."""
-    outcome = run_loop(Plan.empty(request), lambda plan: Done(plan, plan.roots))
+    outcome = run_loop(Plan.empty(request), lambda plan: FinishedPlan(plan, plan.roots))
     if isinstance(outcome, UseTasks) and outcome.error:
         raise outcome.error
     return outcome.plan
 
 
 def _attempt(
-    plan: Plan, reason: ReplanReason | None, execute: Callable[[Plan], Done | UseTasks]
-) -> Done | Replan | UseTasks:
+    plan: Plan, reason: ReplanReason | None, execute: Callable[[Plan], FinishedPlan | UseTasks]
+) -> FinishedPlan | Replan | UseTasks:
     """`reason` is that of the previous attempt, if there was one. This attempt then makes a new plan."""
     try:
         # A plan has both readers of CSV, so it can run again with the other one.

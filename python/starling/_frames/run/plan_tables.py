@@ -15,7 +15,7 @@ from starling._dask_compat.expressions import ExprSequence, Task
 from starling._frames.convert import Field
 from starling._frames.expressions import Expr, partition_bound
 from starling._frames.plan.nodes import Plan, PlanRequest
-from starling._frames.plan.outcomes import Done, PlanOutdated, ReplanReason, UseTasks
+from starling._frames.plan.outcomes import FinishedPlan, PlanOutdated, ReplanReason, UseTasks
 from starling._frames.run.handover import ToEngine, ToEngineWithDtypes
 from starling._frames.run.kept_columns import find_copy, keep_copy
 from starling._frames.run.loop import run_loop
@@ -36,7 +36,7 @@ more partitions than this, the plan relies on `meta`."""
 class PlanTables:
     """The tables of one run of a plan. `run_plan` runs the plan of an input that Python computes."""
 
-    def __init__(self, client: Client, plan: Plan, run_plan: Callable[[Plan], Done]) -> None:
+    def __init__(self, client: Client, plan: Plan, run_plan: Callable[[Plan], FinishedPlan]) -> None:
         self._client = client
         self._plan = plan
         self._run_plan = run_plan
@@ -126,7 +126,7 @@ class PlanTables:
         outcome = run_loop(Plan.empty(request), self._run_plan)
         if isinstance(outcome, UseTasks) and outcome.error:
             raise outcome.error
-        return outcome.roots if isinstance(outcome, Done) else request.roots
+        return outcome.roots if isinstance(outcome, FinishedPlan) else request.roots
 
     def _check_dtypes(self, fields_by_table: dict[str, list[Field]]) -> None:
         plan = self._plan

@@ -18,7 +18,7 @@ from starling._frames.translate.sql import CteBuilder
 from starling._frames.translate.translator import FileTable
 from starling._frames.write.writing import ReadError
 from starling._protocol.failure_kinds import ClassifiedFailure, FailureKind, classify
-from starling._sql.arrow_exchange import NumberedFiles
+from starling._sql.arrow_exchange import ParquetFiles
 from starling.errors import StarlingError
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ def _record_refused_parquet(plan: Plan) -> bool:
     used_names = _names_in_fragments(plan)
     has_new_refusal = False
     for name, table in plan.translator.tables.items():
-        if name in used_names and isinstance(table, FileTable) and isinstance(table.source, NumberedFiles):
+        if name in used_names and isinstance(table, FileTable) and isinstance(table.source, ParquetFiles):
             has_new_refusal |= failures.record_refused_files(table.paths)
     return has_new_refusal
 

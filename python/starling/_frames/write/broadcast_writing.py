@@ -24,7 +24,7 @@ from starling._frames.write.writing import (
     write_files,
     write_target,
 )
-from starling._sql.arrow_exchange import NumberedFiles, Partitions, TemporaryTable, store_rows
+from starling._sql.arrow_exchange import ParquetFiles, Partitions, TemporaryTable, store_rows
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -62,7 +62,7 @@ def plan_broadcast_write(translate: Translator, expr: Expr) -> BroadcastWritePla
         raise Decline("to_parquet of a join that needs the rows of other partitions")
 
     table = translate.tables[large_table]
-    if not (isinstance(table, FileTable) and isinstance(table.source, NumberedFiles) and table.is_file_by_file):
+    if not (isinstance(table, FileTable) and isinstance(table.source, ParquetFiles) and table.is_file_by_file):
         raise Decline("tasks write a broadcast join of partitions that they read")
     used_names = names_in([statement, *small_inputs])
     require_fixed_dtypes(translate, used_names)
@@ -109,7 +109,7 @@ def _make_file_queries(write: BroadcastWritePlan, tables: dict[str, TemporaryTab
     sql = write.statement.sql
     inputs = _tables_read_by(write.statement, tables)
     all_files = tables[write.large_table]
-    assert isinstance(all_files, NumberedFiles)
+    assert isinstance(all_files, ParquetFiles)
     for bucket in write.buckets:
         partition_files = select_files(all_files, bucket)
         yield FileQuery(sql, {**inputs, write.large_table: partition_files})

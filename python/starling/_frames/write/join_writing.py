@@ -14,7 +14,7 @@ from starling._frames.translate.hash_check import check_hash
 from starling._frames.translate.sql import Statement, names_in
 from starling._frames.translate.translator import FileTable, PythonTable, TaskSource, Translator
 from starling._frames.write.file_columns import require_fixed_dtypes, select_file_columns
-from starling._frames.write.writing import WriteTarget, temporary_folder, write_target
+from starling._frames.write.writing import ParquetDestination, temporary_folder, write_target
 from starling._sql.arrow_exchange import JoinInput, Partitions, TemporaryTable, write_join
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ class JoinWritePlan:
     """The sources that the queries read."""
     used_names: set[str]
     """The generated names in all queries."""
-    target: WriteTarget
+    target: ParquetDestination
     file_names: list[str]
 
 

@@ -25,7 +25,7 @@ from starling._frames.expressions import Expr, operation_of, options_of, walk
 from starling._frames.translate.sql import Statement
 from starling._frames.translate.translator import FileTable, Translator
 from starling._frames.write.file_columns import make_file_schema, require_fixed_dtypes, select_file_columns
-from starling._sql.arrow_exchange import CsvFiles, NumberedFiles, TemporaryTable, receive_rows, start_write
+from starling._sql.arrow_exchange import CsvFiles, ParquetFiles, TemporaryTable, receive_rows, start_write
 from starling.errors import ClusterLost, FutureCancelledError, StarlingError
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ class PartlyWritten(OSError):
 
 
 @dataclass(frozen=True)
-class WriteTarget:
+class ParquetDestination:
     """Where and how a `to_parquet` writes its files."""
 
     folder: str
@@ -94,7 +94,7 @@ class WritePlan:
     """The query for a single input file."""
     table_name: str
     table: FileTable
-    target: WriteTarget
+    target: ParquetDestination
     files: dict[str, list[int]]
     """Maps each output file name to the numbers of its input files."""
 
@@ -112,7 +112,7 @@ class FileOutcome(NamedTuple):
     """None if the query has written the file."""
 
 
-def write_target(translate: Translator, expr: Expr) -> WriteTarget:
+def write_target(translate: Translator, expr: Expr) -> ParquetDestination:
     """Reads the options of a `ToParquet`. Declines unless the engine supports them."""
     translate.require_unchanged("ToParquet", "FusedIO")
     options = options_of(expr)
@@ -127,7 +127,7 @@ def write_target(translate: Translator, expr: Expr) -> WriteTarget:
 
     schema = make_file_schema(expr.frame._meta, write_kwargs["schema"], write_kwargs["index_cols"])
     name_function = options["name_function"] or "part.{}.parquet".format
-    return WriteTarget(options["path"], schema, _COMPRESSIONS[codec], name_function, options["offset"])
+    return ParquetDestination(options["path"], schema, _COMPRESSIONS[codec], name_function, options["offset"])
 
 
 def plan_write(translate: Translator, expr: Expr) -> WritePlan:
@@ -224,19 +224,19 @@ def _make_file_query(write: WritePlan, input_numbers: list[int]) -> FileQuery:
     return FileQuery(" UNION ALL ".join(selects), tables)
 
 
-def select_files(source: NumberedFiles | CsvFiles, numbers: list[int]) -> NumberedFiles | CsvFiles:
+def select_files(source: ParquetFiles | CsvFiles, numbers: list[int]) -> ParquetFiles | CsvFiles:
     """Returns a table of only these files of the source. The numbers must be consecutive."""
     paths = [source.paths[number] for number in numbers]
-    if not isinstance(source, NumberedFiles):
+    if not isinstance(source, ParquetFiles):
         return CsvFiles(paths, source.schema, source.delimiter, source.nulls)
     columns = {}
     for name, value_by_file in (source.columns or {}).items():
         columns[name] = [value_by_file[number] for number in numbers]
-    return NumberedFiles(paths, first_number=numbers[0], columns=columns)
+    return ParquetFiles(paths, first_number=numbers[0], columns=columns)
 
 
 def write_files(
-    client: Client, target: WriteTarget, folder: str, queries: Iterable[FileQuery]
+    client: Client, target: ParquetDestination, folder: str, queries: Iterable[FileQuery]
 ) -> Iterator[FileOutcome]:
     """Writes the rows of each query to a file in `folder`, whose name is the query's number. Runs several queries at
     once, and yields their outcomes in order."""

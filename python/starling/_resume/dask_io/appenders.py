@@ -14,7 +14,7 @@ from inspect import BoundArguments
 from typing import Any, Final
 
 from starling._resume.dask_io.location import Location
-from starling._resume.dask_io.targets import WriteCall, WriteMode, WriteTarget
+from starling._resume.dask_io.targets import JournaledTarget, WriteCall, WriteMode
 from starling._resume.dask_io.writer_context import WriterContext
 from starling._resume.effects.rollback import OTHER_WRITER
 from starling._resume.summary import START_OVER, repeated_effects
@@ -118,7 +118,7 @@ def _expand_star(pattern: Location) -> list[str]:
 
 
 def _prepare_hdf_files(
-    context: WriterContext, target: WriteTarget, paths: list[str], count_rows: Callable[[], int]
+    context: WriterContext, target: JournaledTarget, paths: list[str], count_rows: Callable[[], int]
 ) -> None:
     """Rolls back the files that an earlier run has created. The rows that it has added to older files stay."""
     job = context.job
@@ -179,7 +179,7 @@ def write_sql(context: WriterContext, write: Callable[..., Any], call: BoundArgu
 
 def _append_once(
     context: WriterContext,
-    target: WriteTarget,
+    target: JournaledTarget,
     measure: Callable[[], int],
     unit: str,
     write: Callable[..., Any],
@@ -207,7 +207,9 @@ def _append_once(
     return result
 
 
-def _refuse_unless_skippable(target: WriteTarget, earlier: WriteCall, source: str | None, size: int, unit: str) -> None:
+def _refuse_unless_skippable(
+    target: JournaledTarget, earlier: WriteCall, source: str | None, size: int, unit: str
+) -> None:
     """Raises `ResumeError` unless the earlier call, which has added rows, has done all that this call would do."""
     is_finished = "result" in earlier.details and size >= earlier.details["final_size"]
     if not is_finished:

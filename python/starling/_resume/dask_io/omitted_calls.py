@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from starling._resume import target_notes
 from starling._resume.dask_io import read_hooks
 from starling._resume.dask_io.location import Location
-from starling._resume.dask_io.targets import WriteTarget, WriteTargets
+from starling._resume.dask_io.targets import JournaledTarget, WriteTargets
 from starling._resume.summary import FINISH_ANYWAY, enumerate_files, warn
 from starling.errors import ResumeError
 
@@ -38,10 +38,10 @@ class OmittedCalls:
         self._targets = targets
         recorded_urls = target_notes.find(target_notes.WRITTEN, job.contents.notes.values())
         urls = {_relocate(job, url) for url in recorded_urls}
-        self._earlier_targets = [WriteTarget(job, Location(url)) for url in sorted(urls)]
+        self._earlier_targets = [JournaledTarget(job, Location(url)) for url in sorted(urls)]
         self.protocols = {url.partition("://")[0] for url in urls if "://" in url}
         """The protocols of the remote targets of earlier runs."""
-        self._half_done: list[WriteTarget] = []
+        self._half_done: list[JournaledTarget] = []
         """The targets that were half done when this run began."""
         self._has_new_target = False
         self._read_by_script: set[str] = set()
@@ -60,7 +60,7 @@ class OmittedCalls:
         if any(target.is_remote for target in self._half_done):
             read_hooks.install()
 
-    def _lacks_files(self, target: WriteTarget) -> bool:
+    def _lacks_files(self, target: JournaledTarget) -> bool:
         """True if the tasks of a call with `compute=False` have not written all files of a local target."""
         if IS_LAZY not in target.flags or target.is_remote:
             return False
@@ -76,23 +76,23 @@ class OmittedCalls:
         written_base_names = {posixpath.basename(name) for name in written}
         return not _parquet_base_names(target) <= written_base_names
 
-    def _find_remaining(self, earlier_targets: list[WriteTarget]) -> Iterator[WriteTarget]:
+    def _find_remaining(self, earlier_targets: list[JournaledTarget]) -> Iterator[JournaledTarget]:
         """Yields the targets that still hold data of earlier runs: those not replaced, truncated or deleted since."""
         for earlier in earlier_targets:
-            # If this run has opened the target too, use this run's `WriteTarget`, which is up to date.
+            # If this run has opened the target too, use this run's `JournaledTarget`, which is up to date.
             target = self._targets.get(earlier.url, earlier)
             if target.is_recreated or target.is_truncated:
                 continue
             if target.is_remote or os.path.lexists(target.url):
                 yield target
 
-    def _find_unfinished(self) -> Iterator[WriteTarget]:
+    def _find_unfinished(self) -> Iterator[JournaledTarget]:
         """Yields the half-done targets whose interrupted call this run has not repeated so far."""
         for target in self._find_remaining(self._half_done):
             if target.has_unfinished_call or self._omits_lazy_call(target):
                 yield target
 
-    def _omits_lazy_call(self, target: WriteTarget) -> bool:
+    def _omits_lazy_call(self, target: JournaledTarget) -> bool:
         is_written = any(f"{folder}/".startswith(f"{target.url}/") for folder in self.written_folders)
         return IS_LAZY in target.flags and not (target.call_count or target.pending_call or is_written)
 
@@ -101,7 +101,7 @@ class OmittedCalls:
             if path.startswith(f"{target.url}/"):
                 self._read_by_script.add(target.url)
 
-    def check_call(self, target: WriteTarget) -> None:
+    def check_call(self, target: JournaledTarget) -> None:
         """Called when a writer opens a target.
 
         Stops the run if the target is new, and the script has checked for a half-done target without repeating its
@@ -180,7 +180,7 @@ def _relocate(job: JournalRun, url: str) -> str:
     return url
 
 
-def _has_file_of_earlier_call(urls: Collection[str], target: WriteTarget) -> bool:
+def _has_file_of_earlier_call(urls: Collection[str], target: JournaledTarget) -> bool:
     prefix = f"{target.url}/"
     parquet_names = _parquet_base_names(target)
     preexisting_files = set()
@@ -198,7 +198,7 @@ def _has_file_of_earlier_call(urls: Collection[str], target: WriteTarget) -> boo
     return False
 
 
-def _parquet_base_names(target: WriteTarget) -> set[str]:
+def _parquet_base_names(target: JournaledTarget) -> set[str]:
     """Returns the names of the files that the recorded calls of `to_parquet` write, without their folders."""
     base_names = set()
     for call in target.earlier_calls:

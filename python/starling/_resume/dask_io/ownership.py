@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from starling._resume.dask_io.location import Location, Stamp
 from starling._resume.dask_io.write_log import encode_stamp, stamps_in
-from starling._resume.effects.effect import Status
+from starling._resume.effects.effect import EffectStatus
 from starling._resume.journal.executions import Snapshot
 from starling._resume.journal.runs import CLOCK_SKEW_SECONDS, GRACE_SECONDS, RunInfo
 from starling._resume.observing.stamps import MISSING
@@ -89,7 +89,7 @@ class Ownership:
                 return True
         # The user's own tasks may also write to a data set. Their writes are recorded as effects.
         history = self._job.effects.files.get(file.url)
-        return history is not None and Status.PRESENT in history.statuses().values()
+        return history is not None and EffectStatus.PRESENT in history.statuses().values()
 
     def owns(self, file: Location, stamp: Stamp, is_expected: bool = True) -> bool:
         """True if the job has finished the file, or if an interrupted task had opened it and it is no newer than the

@@ -30,7 +30,7 @@ from fsspec.utils import stringify_path
 from starling._dask_compat.frames import ArrowDatasetEngine
 from starling._resume.dask_io.location import Location, Stamp
 from starling._resume.dask_io.outputs import dataset_id
-from starling._resume.dask_io.targets import WriteCall, WriteMode, WriteTarget
+from starling._resume.dask_io.targets import JournaledTarget, WriteCall, WriteMode
 from starling._resume.dask_io.tracker import list_earlier_manifests, remove_earlier_manifests
 from starling._resume.dask_io.write_rules import parquet_file_name
 from starling._resume.dask_io.writer_context import WriterContext
@@ -82,12 +82,12 @@ def write_parquet(context: WriterContext, write: Callable[..., Any], call: Bound
     return result
 
 
-def _last_call(target: WriteTarget) -> WriteCall:
+def _last_call(target: JournaledTarget) -> WriteCall:
     """Returns the call that this run has recorded last. There must be one."""
     return target.earlier_calls[target.call_count - 1]
 
 
-def _find_leftovers(context: WriterContext, target: WriteTarget) -> None:
+def _find_leftovers(context: WriterContext, target: JournaledTarget) -> None:
     """Makes the files that earlier runs have written, and that are still the job's, the target's leftovers."""
     files = dict(target.location.walk())
     ownership = context.job.files.ownership
@@ -102,7 +102,9 @@ def _find_leftovers(context: WriterContext, target: WriteTarget) -> None:
     target.leftovers.reset(own)
 
 
-def _overwrite(context: WriterContext, target: WriteTarget, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
+def _overwrite(
+    context: WriterContext, target: JournaledTarget, write: Callable[[], Any], arguments: dict[str, Any]
+) -> Any:
     """Prepares a call with `overwrite=True`, and returns its lazy write."""
     context.job.files.refuse_replacing_input(target)
     target.leftovers.is_overwritten = True
@@ -121,7 +123,9 @@ def _overwrite(context: WriterContext, target: WriteTarget, write: Callable[[], 
     return _record_call(target, lazy_write, call, base=(), own=own)
 
 
-def _append(context: WriterContext, target: WriteTarget, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
+def _append(
+    context: WriterContext, target: JournaledTarget, write: Callable[[], Any], arguments: dict[str, Any]
+) -> Any:
     """Prepares a call with `append=True`, and returns its lazy write."""
     context.job.files.refuse_unknown_append(target)
     earlier = target.earlier_call
@@ -156,7 +160,7 @@ def _append(context: WriterContext, target: WriteTarget, write: Callable[[], Any
     return _record_call(target, lazy_write, call, base, own=())
 
 
-def _find_added_files(target: WriteTarget, files: Mapping[str, Stamp]) -> set[str]:
+def _find_added_files(target: JournaledTarget, files: Mapping[str, Stamp]) -> set[str]:
     """Returns the unchanged leftovers of the calls that this run has not reached. `files` is the folder's listing."""
     added = set()
     for name in _leftovers_of(target, target.remaining_calls):
@@ -176,7 +180,7 @@ def _count_data_files(names: Iterable[str]) -> int:
 
 
 def _append_at_earlier_offset(
-    target: WriteTarget, earlier: WriteCall, write: Callable[[], Any], arguments: dict[str, Any]
+    target: JournaledTarget, earlier: WriteCall, write: Callable[[], Any], arguments: dict[str, Any]
 ) -> Any:
     """Returns the lazy write of a repeated append.
 
@@ -188,7 +192,7 @@ def _append_at_earlier_offset(
     return _with_parameters(write(), append=True, offset=earlier.details["offset"], fmd=metadata)
 
 
-def _describe_new_append(target: WriteTarget, lazy_write: Any) -> dict[str, Any]:
+def _describe_new_append(target: JournaledTarget, lazy_write: Any) -> dict[str, Any]:
     """Returns the details that a later run needs to repeat this append."""
     operand = lazy_write.expr.operand
     writes_metadata = bool(operand("write_metadata_file"))
@@ -204,7 +208,7 @@ def _describe_new_append(target: WriteTarget, lazy_write: Any) -> dict[str, Any]
 
 
 def _check_other_writers(
-    context: WriterContext, target: WriteTarget, taken: Iterable[str], can_keep_metadata: bool
+    context: WriterContext, target: JournaledTarget, taken: Iterable[str], can_keep_metadata: bool
 ) -> None:
     """Raises `ResumeError` if somebody else's changes make it unsafe to repeat an append.
 
@@ -256,7 +260,7 @@ def _avoid_names(
     return _with_file_names(lazy_write, free_names)
 
 
-def _read_earlier_metadata(target: WriteTarget, earlier: WriteCall) -> pq.FileMetaData | None:
+def _read_earlier_metadata(target: JournaledTarget, earlier: WriteCall) -> pq.FileMetaData | None:
     """Returns the `_metadata` to which an append adds. The journal has it, unless the previous call has written it."""
     content = None
     if "metadata" in earlier.details:
@@ -266,7 +270,9 @@ def _read_earlier_metadata(target: WriteTarget, earlier: WriteCall) -> pq.FileMe
     return pq.read_metadata(io.BytesIO(content)) if content else None
 
 
-def _add_files(context: WriterContext, target: WriteTarget, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
+def _add_files(
+    context: WriterContext, target: JournaledTarget, write: Callable[[], Any], arguments: dict[str, Any]
+) -> Any:
     """Prepares a call without `overwrite` or `append`, and returns its lazy write.
 
     Other jobs may write to the same folder, and the program may skip finished calls. So if the earlier call had other
@@ -282,7 +288,7 @@ def _add_files(context: WriterContext, target: WriteTarget, write: Callable[[], 
 
 
 def _record_call(
-    target: WriteTarget, lazy_write: Any, call: WriteCall, base: Collection[str], own: Collection[str]
+    target: JournaledTarget, lazy_write: Any, call: WriteCall, base: Collection[str], own: Collection[str]
 ) -> Any:
     """Records a call, removes the leftovers that it will not write again, and returns its final lazy write.
 
@@ -328,13 +334,13 @@ def _with_parameters(lazy_write: Any, **parameters: Any) -> Any:
     return type(lazy_write)(lazy_write.expr.substitute_parameters(parameters))
 
 
-def _leftovers_of_next_call(target: WriteTarget) -> set[str]:
+def _leftovers_of_next_call(target: JournaledTarget) -> set[str]:
     """Returns the leftovers of `target.earlier_call` that no later call has written too."""
     calls = target.remaining_calls
     return _leftovers_of(target, calls[:1]) - _leftovers_of(target, calls[1:])
 
 
-def _leftovers_of(target: WriteTarget, calls: Sequence[WriteCall]) -> set[str]:
+def _leftovers_of(target: JournaledTarget, calls: Sequence[WriteCall]) -> set[str]:
     return _named_by(target.leftovers.stamps, calls)
 
 
@@ -371,7 +377,7 @@ def _names_within_partitions(file: str) -> Iterator[str]:
         folder, _, rest = rest.partition("/")
 
 
-def _find_earlier_partitions(context: WriterContext, target: WriteTarget) -> set[str]:
+def _find_earlier_partitions(context: WriterContext, target: JournaledTarget) -> set[str]:
     """Returns the folders to which earlier runs have written.
 
     The records of finished tasks have their files, and so do the manifests of unfinished tasks.

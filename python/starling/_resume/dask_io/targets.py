@@ -1,4 +1,4 @@
-"""`WriteTarget`: the output of a writer such as `to_parquet`, with a log of the calls that have written to it.
+"""`JournaledTarget`: the output of a writer such as `to_parquet`, with a log of the calls that have written to it.
 
 A run compares its n-th call for a target with the n-th call of the earlier runs.
 """
@@ -48,7 +48,7 @@ class WriteCall:
         return source is not None and source == self.source
 
 
-class WriteTarget:
+class JournaledTarget:
     """A folder, file or table. Its log is a series of numbered notes in the journal, each with one JSON entry."""
 
     def __init__(self, job: JournalRun, location: Location) -> None:
@@ -237,20 +237,20 @@ def _hash_url(url: str) -> str:
 class TargetMember(NamedTuple):
     """A file or folder within a target."""
 
-    target: WriteTarget
+    target: JournaledTarget
     name: str
     """The path relative to the target, which is empty for the target itself."""
 
 
-class WriteTargets(dict[str, WriteTarget]):
+class WriteTargets(dict[str, JournaledTarget]):
     """The targets that a run has opened, by their URLs."""
 
     def __init__(self, job: JournalRun) -> None:
         self._job = job
 
-    def open(self, location: Location) -> WriteTarget:
+    def open(self, location: Location) -> JournaledTarget:
         if location.url not in self:
-            self[location.url] = WriteTarget(self._job, location)
+            self[location.url] = JournaledTarget(self._job, location)
         return self[location.url]
 
     def containing(self, url: str) -> Iterator[TargetMember]:

@@ -22,7 +22,7 @@ from starling._resume.dask_io.outputs import (
     dataset_id,
 )
 from starling._resume.dask_io.ownership import Ownership
-from starling._resume.dask_io.targets import TargetMember, WriteTarget, WriteTargets
+from starling._resume.dask_io.targets import JournaledTarget, TargetMember, WriteTargets
 from starling._resume.fingerprints import rules
 from starling._resume.journal.relocation import is_within
 from starling._resume.observing import stamps
@@ -110,7 +110,7 @@ class FileTracker:
         """
         self.omitted_calls.check_reads(self._read_urls)
         self.client_writes.end_all()
-        chunks_by_target: dict[WriteTarget, list[str]] = {}
+        chunks_by_target: dict[JournaledTarget, list[str]] = {}
         for outputs, is_skipped in ((skipped, True), (running, False)):
             for files in outputs:
                 if isinstance(files, Files) and files is not NO_RECORD:
@@ -121,7 +121,9 @@ class FileTracker:
             target.leftovers.remove(target.expiring)
             target.expiring = set()
 
-    def _prepare_files(self, files: Files, is_skipped: bool, chunks_by_target: dict[WriteTarget, list[str]]) -> None:
+    def _prepare_files(
+        self, files: Files, is_skipped: bool, chunks_by_target: dict[JournaledTarget, list[str]]
+    ) -> None:
         """Prepares the outputs of one task. Adds each of their targets to `chunks_by_target`, with any Zarr chunks."""
         url = files.folder.url
         self.omitted_calls.written_folders.add(url)
@@ -206,7 +208,7 @@ class FileTracker:
             if is_affected and target.leftovers.premature and not target.is_in_call:
                 target.leftovers.set_aside_premature()
 
-    def prepare_unobserved_reads(self, target: WriteTarget) -> None:
+    def prepare_unobserved_reads(self, target: JournaledTarget) -> None:
         """Called after a write. Sets aside the premature leftovers at once, if a later read might not be noticed.
 
         Such a read may happen in native code, or in a task.
@@ -242,18 +244,18 @@ class FileTracker:
             raise overwritten_inputs([url])
         target.set_flags(_OVERWRITES_INPUT)
 
-    def refuse_replacing_input(self, target: WriteTarget) -> None:
+    def refuse_replacing_input(self, target: JournaledTarget) -> None:
         """Raises `ResumeError` if this run has read from a target that an earlier run has replaced."""
         prefix = f"{target.url}/"
         if target.is_before_first_repeat and any(url.startswith(prefix) for url in self._read_urls):
             raise overwritten_inputs([target.url])
 
-    def refuse_reading(self, target: WriteTarget, names: Iterable[str]) -> None:
+    def refuse_reading(self, target: JournaledTarget, names: Iterable[str]) -> None:
         """Raises `ResumeError` if this run has read one of these files, which an earlier run has appended."""
         if not self._read_urls.isdisjoint(f"{target.url}/{name}" for name in names):
             raise overwritten_inputs([target.url])
 
-    def refuse_unknown_append(self, target: WriteTarget) -> None:
+    def refuse_unknown_append(self, target: JournaledTarget) -> None:
         """Raises `ResumeError` if the journal is damaged, and so may have lost the record of an earlier append."""
         if self._job.has_lost_notes and target.earlier_call is None and not target.is_recreated:
             raise ResumeError(
@@ -329,7 +331,7 @@ def _claim_outputs(member: TargetMember, files: Files, is_skipped: bool) -> list
     return names
 
 
-def list_earlier_manifests(target: WriteTarget) -> list[str]:
+def list_earlier_manifests(target: JournaledTarget) -> list[str]:
     """Returns the files in which the tasks of an unfinished `to_parquet(partition_on=...)` have listed their files."""
     names = []
     for flag in target.earlier_flags:
@@ -339,5 +341,5 @@ def list_earlier_manifests(target: WriteTarget) -> list[str]:
     return names
 
 
-def remove_earlier_manifests(target: WriteTarget) -> None:
+def remove_earlier_manifests(target: JournaledTarget) -> None:
     target.location.remove_files(list_earlier_manifests(target))

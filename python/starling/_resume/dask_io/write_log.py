@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from starling._resume.dask_io.location import Location, Stamp
 from starling._resume.journal.executions import Snapshot
-from starling._resume.journal.records import NO_KEY, Kind, encode_json
+from starling._resume.journal.records import NO_KEY, RecordKind, encode_json
 from starling._resume.journal.writer import Writer
 from starling._resume.observing import observer
 from starling._resume.observing.stamps import MISSING
@@ -66,7 +66,7 @@ class WriteLog:
         self._append(Snapshot(url, encode_stamp(stamp), time.time(), is_final=True))
 
     def _append(self, snapshot: Snapshot) -> None:
-        self._writer.append(Kind.DATASET_FILE, NO_KEY, encode_json(snapshot))
+        self._writer.append(RecordKind.DATASET_FILE, NO_KEY, encode_json(snapshot))
         self._writer.flush()
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from starling._resume.dask_io.location import Location
 from starling._resume.dask_io.omitted_calls import IS_LAZY
-from starling._resume.dask_io.targets import WriteTarget
+from starling._resume.dask_io.targets import JournaledTarget
 from starling._resume.fingerprints.hashing import HashedFacts, Hasher
 from starling._resume.journal.records import digest
 from starling._resume.summary import FINISH_ANYWAY
@@ -44,7 +44,7 @@ class WriterContext(NamedTuple):
                 files.prepare_unobserved_reads(target)
         return result
 
-    def open_target(self, location: Location) -> WriteTarget:
+    def open_target(self, location: Location) -> JournaledTarget:
         """Begins a call of `to_zarr` or `to_parquet`, and returns its target."""
         target = self.job.files.targets.open(location)
         self.job.files.omitted_calls.check_call(target)
@@ -55,7 +55,7 @@ class WriterContext(NamedTuple):
             target.leftovers.recover()
         return target
 
-    def _refuse_target_of_original(self, target: WriteTarget) -> None:
+    def _refuse_target_of_original(self, target: JournaledTarget) -> None:
         """Raises `ResumeError` if a copy of a project would continue a write of the original project."""
         runs = self.job.contents.runs.values()
         is_within_original = any(run.relocation.present_path(target.url) != target.url for run in runs)

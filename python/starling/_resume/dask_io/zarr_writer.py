@@ -25,7 +25,7 @@ from typing import Any, Final
 
 from starling._resume.dask_io import zarr_layout
 from starling._resume.dask_io.location import Location, Stamp
-from starling._resume.dask_io.targets import WriteCall, WriteMode, WriteTarget
+from starling._resume.dask_io.targets import JournaledTarget, WriteCall, WriteMode
 from starling._resume.dask_io.write_log import PARTIAL_SUFFIX
 from starling._resume.dask_io.writer_context import WriterContext
 from starling._resume.effects.rollback import OTHER_WRITER
@@ -88,7 +88,7 @@ def _describe_variable(variable: Any) -> tuple[Any, ...]:
     return variable.dims, str(variable.dtype), chunk_shape, repr(variable.encoding)
 
 
-def _flagged_variables(target: WriteTarget, prefix: str) -> set[str]:
+def _flagged_variables(target: JournaledTarget, prefix: str) -> set[str]:
     """Returns the variables for which an earlier run has set the flag with this prefix."""
     return {flag.removeprefix(prefix) for flag in target.earlier_flags if flag.startswith(prefix)}
 
@@ -140,7 +140,7 @@ def _note_if_unobserved(context: WriterContext, store: object, folder: Location)
         context.job.files.ownership.note_unobserved_writer()
 
 
-def _call_writer(target: WriteTarget, write: Callable[..., Any], call: BoundArguments) -> Any:
+def _call_writer(target: JournaledTarget, write: Callable[..., Any], call: BoundArguments) -> Any:
     try:
         result = write(*call.args, **call.kwargs)
         target.record_pending_call()
@@ -165,7 +165,11 @@ def _is_aligned(array: Any, chunk_shape: Any) -> bool:
 
 
 def _begin_creation(
-    context: WriterContext, target: WriteTarget, layout: str | None, overwrites: bool, variables: Collection[str] | None
+    context: WriterContext,
+    target: JournaledTarget,
+    layout: str | None,
+    overwrites: bool,
+    variables: Collection[str] | None,
 ) -> bool:
     """Prepares a call that creates a store or an array. For an array, `variables` is None.
 
@@ -206,7 +210,7 @@ def _begin_creation(
     return False
 
 
-def _is_finished_chunk(context: WriterContext, target: WriteTarget, name: str, stamp: Stamp) -> bool:
+def _is_finished_chunk(context: WriterContext, target: JournaledTarget, name: str, stamp: Stamp) -> bool:
     file = target.location.join(name)
     is_written_by_task = name in target.earlier_files or file.url in context.job.effects.files
     if not is_written_by_task or zarr_layout.is_metadata(name):
@@ -214,7 +218,7 @@ def _is_finished_chunk(context: WriterContext, target: WriteTarget, name: str, s
     return context.job.files.ownership.has_finished(file, stamp)
 
 
-def _remove_variables(target: WriteTarget, variables: Collection[str]) -> None:
+def _remove_variables(target: JournaledTarget, variables: Collection[str]) -> None:
     """Removes the leftovers of these variables."""
     files = [name for name in target.leftovers.stamps if _member_of(name) in variables]
     target.leftovers.remove(files)
@@ -226,7 +230,7 @@ def _member_of(name: str) -> str:
 
 
 def _refuse_foreign_files(
-    context: WriterContext, target: WriteTarget, files: Mapping[str, Stamp], variables: Collection[str] | None
+    context: WriterContext, target: JournaledTarget, files: Mapping[str, Stamp], variables: Collection[str] | None
 ) -> None:
     """Raises `ResumeError` if any of these files of a store is not as this job has left it."""
     written_by_tasks = {_member_of(name) for name in target.earlier_files}
@@ -254,7 +258,7 @@ def _refuse_foreign_files(
         )
 
 
-def _find_own_variables(target: WriteTarget, variables: Collection[str] | None) -> set[str]:
+def _find_own_variables(target: JournaledTarget, variables: Collection[str] | None) -> set[str]:
     """Returns the variables that earlier runs have created. `variables` are those of the present call."""
     own = _flagged_variables(target, _VARIABLE)
     if not own:
@@ -265,7 +269,7 @@ def _find_own_variables(target: WriteTarget, variables: Collection[str] | None) 
     return own
 
 
-def _is_in_written_group(context: WriterContext, target: WriteTarget, name: str) -> bool:
+def _is_in_written_group(context: WriterContext, target: JournaledTarget, name: str) -> bool:
     """True if a folder between the target and this file is itself the target of an earlier call."""
     parts = name.split("/")
     for depth in range(1, len(parts)):
@@ -275,7 +279,7 @@ def _is_in_written_group(context: WriterContext, target: WriteTarget, name: str)
     return False
 
 
-def _is_stray(target: WriteTarget, name: str, stamp: Stamp) -> bool:
+def _is_stray(target: JournaledTarget, name: str, stamp: Stamp) -> bool:
     """True for a file that is no part of the store, such as `.DS_Store` or the unfinished chunk of another writer."""
     if name.endswith(PARTIAL_SUFFIX):
         return bool(target.find_foreign({name: stamp}))
@@ -283,7 +287,7 @@ def _is_stray(target: WriteTarget, name: str, stamp: Stamp) -> bool:
 
 
 def _begin_update(
-    context: WriterContext, target: WriteTarget, layout: str | None, dataset: Any, append_dim: Hashable
+    context: WriterContext, target: JournaledTarget, layout: str | None, dataset: Any, append_dim: Hashable
 ) -> None:
     """Prepares a call that adds variables to a store, or appends to them."""
     earlier = target.earlier_call
@@ -321,14 +325,14 @@ def _fingerprint_dataset(context: WriterContext, dataset: Any) -> str | None:
     return context.fingerprint(lazy_arrays, in_memory)
 
 
-def _list_variable(target: WriteTarget, variable: str) -> dict[str, Stamp]:
+def _list_variable(target: JournaledTarget, variable: str) -> dict[str, Stamp]:
     """Returns the stamps of a variable's files, by their names in the target. Stray files are left out."""
     folder = target.location.join(variable)
     files = {f"{variable}/{name}": stamp for name, stamp in folder.walk()}
     return {name: stamp for name, stamp in files.items() if not _is_stray(target, name, stamp)}
 
 
-def _undo_variable(target: WriteTarget, variable: str, keeps_chunks: bool) -> None:
+def _undo_variable(target: JournaledTarget, variable: str, keeps_chunks: bool) -> None:
     """Removes a variable that the earlier call has added, so that the writer creates it again.
 
     If somebody else has touched the variable, the writer finds it as it is.
@@ -346,7 +350,7 @@ def _undo_variable(target: WriteTarget, variable: str, keeps_chunks: bool) -> No
         target.leftovers.roll_back(files)
 
 
-def _hide_later_variables(target: WriteTarget, present_variables: Iterable[str]) -> None:
+def _hide_later_variables(target: JournaledTarget, present_variables: Iterable[str]) -> None:
     """Sets aside the metadata of the variables that later calls have added. Without it, an array does not exist.
 
     The writer itself lists the arrays, so this cannot wait for a read.
@@ -370,7 +374,11 @@ def _ignore_missing_metadata() -> None:
 
 
 def _undo_append(
-    context: WriterContext, target: WriteTarget, earlier: WriteCall, source: str | None, shapes: Mapping[str, list[int]]
+    context: WriterContext,
+    target: JournaledTarget,
+    earlier: WriteCall,
+    source: str | None,
+    shapes: Mapping[str, list[int]],
 ) -> None:
     """Gives the arrays the shapes that they had before the earlier call.
 
@@ -407,7 +415,7 @@ def _undo_append(
     context.job.copies.report()
 
 
-def _check_appended_files(context: WriterContext, target: WriteTarget, variables: Iterable[str]) -> None:
+def _check_appended_files(context: WriterContext, target: JournaledTarget, variables: Iterable[str]) -> None:
     """Raises `ResumeError` if appending again would write over what somebody else has written since."""
     ownership = context.job.files.ownership
     files = {}
@@ -429,7 +437,7 @@ def _check_appended_files(context: WriterContext, target: WriteTarget, variables
     target.leftovers.roll_back(name for name in files if name.endswith(PARTIAL_SUFFIX))
 
 
-def _command_to_resize(target: WriteTarget, shapes: Mapping[str, list[int]]) -> str:
+def _command_to_resize(target: JournaledTarget, shapes: Mapping[str, list[int]]) -> str:
     """Returns a shell command with which the user can give the arrays these shapes."""
     url = json.dumps(target.url, ensure_ascii=False)
     shapes_text = json.dumps(shapes, ensure_ascii=False)

@@ -6,7 +6,7 @@ import collections
 from collections.abc import Iterable, Sequence
 from typing import IO, Final, NamedTuple
 
-from starling._resume.effects.effect import Effect, Status
+from starling._resume.effects.effect import Effect, EffectStatus
 from starling._resume.journal.executions import Span
 from starling._resume.observing import stamps
 
@@ -41,11 +41,11 @@ class AppendedBytes:
         self.size = max(0, stamps.size_in(self.stamp))
         self.ranges: dict[Effect, dict[int, Range]] = {effect: {} for effect in effects}
         """Where each span is, by its number."""
-        self.statuses = dict.fromkeys(effects, Status.GONE)
+        self.statuses = dict.fromkeys(effects, EffectStatus.GONE)
         self.gaps: list[Range] = []
         """The parts of the file that no task has appended."""
         if stamps.size_in(self.stamp) >= 0:
-            self.statuses = dict.fromkeys(effects, Status.PRESENT)
+            self.statuses = dict.fromkeys(effects, EffectStatus.PRESENT)
             with open(path, "rb") as file:
                 self._locate(file, effects)
 
@@ -138,9 +138,9 @@ class AppendedBytes:
         for effect, span in missing:
             has_other_bytes = not effect.is_truncated and self.has_gap_after(span.offset)
             if has_other_bytes or not other_lines.isdisjoint(span.head.splitlines()):
-                self.statuses[effect] = Status.ALTERED
-            elif self.statuses[effect] is Status.PRESENT:
-                self.statuses[effect] = Status.GONE
+                self.statuses[effect] = EffectStatus.ALTERED
+            elif self.statuses[effect] is EffectStatus.PRESENT:
+                self.statuses[effect] = EffectStatus.GONE
 
     def has_gap_after(self, offset: int) -> bool:
         return bool(self.gaps) and self.gaps[-1].end > offset
@@ -160,7 +160,7 @@ class AppendedBytes:
 
     def still_has(self, effect: Effect) -> bool:
         """True if its bytes are still where they were found. This spares a search each time that the file grows."""
-        if self.statuses.get(effect) is not Status.PRESENT:
+        if self.statuses.get(effect) is not EffectStatus.PRESENT:
             return False
         try:
             with open(self.path, "rb") as file:

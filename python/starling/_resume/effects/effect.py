@@ -5,12 +5,12 @@ from __future__ import annotations
 import dataclasses
 import enum
 
-from starling._resume.journal.executions import Change, Execution, Operation, Snapshot, Span
+from starling._resume.journal.executions import Change, Execution, FileOperation, Snapshot, Span
 from starling._resume.observing import stamps
 from starling._resume.observing.stamps import FOLDER, MISSING
 
 
-class Status(enum.Enum):
+class EffectStatus(enum.Enum):
     """What has become of an effect."""
 
     PRESENT = enum.auto()
@@ -66,11 +66,11 @@ class Effect:
 
     @property
     def is_append(self) -> bool:
-        return self.change.operation is Operation.APPEND
+        return self.change.operation is FileOperation.APPEND
 
     @property
     def is_move(self) -> bool:
-        return self.change.operation is Operation.MOVE
+        return self.change.operation is FileOperation.MOVE
 
     @property
     def is_arrival(self) -> bool:
@@ -80,7 +80,7 @@ class Effect:
     @property
     def is_in_place(self) -> bool:
         """True if the task has opened an existing file without truncating it."""
-        return self.change.operation is Operation.UPDATE and self.before != MISSING
+        return self.change.operation is FileOperation.UPDATE and self.before != MISSING
 
     @property
     def is_void(self) -> bool:
@@ -104,9 +104,9 @@ class Effect:
         # An empty file is a marker or a lock.
         if self.after is not None and stamps.size_in(self.after) <= 0 and self.execution.has_ended:
             return False
-        if self.change.operation is Operation.REWRITE:
+        if self.change.operation is FileOperation.REWRITE:
             return self.before != MISSING
-        return self.change.operation is Operation.UPDATE
+        return self.change.operation is FileOperation.UPDATE
 
     @property
     def consumes_input(self) -> bool:
@@ -114,7 +114,7 @@ class Effect:
         # A subprocess may have read a removed file.
         if self.after == MISSING and not (self.can_restore or self.is_move):
             return True
-        return self.change.operation is Operation.REWRITE and self.before != MISSING
+        return self.change.operation is FileOperation.REWRITE and self.before != MISSING
 
     @property
     def can_restore(self) -> bool:

@@ -9,8 +9,8 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from starling._resume.effects.appends import AppendedBytes
-from starling._resume.effects.effect import Effect, Status
-from starling._resume.journal.executions import Operation, Rollback, Span
+from starling._resume.effects.effect import Effect, EffectStatus
+from starling._resume.journal.executions import FileOperation, Rollback, Span
 from starling._resume.journal.runs import RunInfo
 from starling._resume.observing import stamps
 from starling._resume.observing.stamps import FOLDER, MISSING, FileStamp
@@ -28,7 +28,7 @@ class FileHistory:
         self.successors: dict[Effect, Effect] = {}
         """The effect that has superseded each."""
         self._effects: list[Effect] = []
-        self._statuses: dict[Effect, Status] = {}
+        self._statuses: dict[Effect, EffectStatus] = {}
         self._judged_stamp: str | None = None
         """The stamp for which `_statuses` holds."""
         self._appended: AppendedBytes | None = None
@@ -103,12 +103,12 @@ class FileHistory:
             start -= 1
         return AppendedBytes(self.path, effects[start:])
 
-    def status_of(self, effect: Effect) -> Status:
+    def status_of(self, effect: Effect) -> EffectStatus:
         if effect.is_append and self._appended is not None and self._appended.still_has(effect):
-            return Status.PRESENT
-        return self.statuses().get(effect, Status.GONE)
+            return EffectStatus.PRESENT
+        return self.statuses().get(effect, EffectStatus.GONE)
 
-    def statuses(self, stamp: str | None = None) -> Mapping[Effect, Status]:
+    def statuses(self, stamp: str | None = None) -> Mapping[Effect, EffectStatus]:
         if (stamp := stamp or self.stamp()) != self._judged_stamp:
             self._judge(stamp)
             self._judged_stamp = stamp
@@ -138,7 +138,7 @@ class FileHistory:
                 if count is None:
                     self._statuses[effect] = _status_after_other_writer(effect)
                 else:
-                    self._statuses[effect] = Status.PRESENT if index < count else Status.GONE
+                    self._statuses[effect] = EffectStatus.PRESENT if index < count else EffectStatus.GONE
             if count:
                 stamp = of_run[0].before
                 has_later_effects = True
@@ -191,16 +191,16 @@ class FileHistory:
         replacement: Effect | None = None
         rewrite: Effect | None = None
         for effect in reversed(effects):
-            if self._statuses[effect] is not Status.PRESENT:
+            if self._statuses[effect] is not EffectStatus.PRESENT:
                 continue
             successor = replacement if effect.is_cumulative else rewrite or replacement
             if successor is not None:
-                self._statuses[effect] = Status.SUPERSEDED
+                self._statuses[effect] = EffectStatus.SUPERSEDED
                 self.successors[effect] = successor
             if not effect.is_cumulative:
                 replacement = effect
                 rewrite = None
-            elif effect.change.operation is Operation.REWRITE:
+            elif effect.change.operation is FileOperation.REWRITE:
                 rewrite = effect
 
 
@@ -211,9 +211,9 @@ def _first_that_began_with(effects: Sequence[Effect], index: int) -> int:
     return index
 
 
-def _status_after_other_writer(effect: Effect) -> Status:
+def _status_after_other_writer(effect: Effect) -> EffectStatus:
     has_written_nothing = effect.after == effect.before
-    return Status.ALTERED if effect.is_cumulative and not has_written_nothing else Status.GONE
+    return EffectStatus.ALTERED if effect.is_cumulative and not has_written_nothing else EffectStatus.GONE
 
 
 def have_same_version(first: str, second: str) -> bool:

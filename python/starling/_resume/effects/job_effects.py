@@ -13,11 +13,11 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
-from starling._resume.effects.effect import Effect, Status
+from starling._resume.effects.effect import Effect, EffectStatus
 from starling._resume.effects.history import FileHistory, have_same_version
 from starling._resume.journal.contents import FileRecord, Follower
-from starling._resume.journal.executions import Change, Execution, Operation, Rollback, Snapshot, Span
-from starling._resume.journal.records import NO_KEY, Kind, encode_json, in_epoch
+from starling._resume.journal.executions import Change, Execution, FileOperation, Rollback, Snapshot, Span
+from starling._resume.journal.records import NO_KEY, RecordKind, encode_json, in_epoch
 from starling._resume.journal.relocation import Relocation
 from starling._resume.journal.runs import RunInfo
 from starling._resume.observing import stamps
@@ -45,7 +45,7 @@ class JobEffects:
         """Those that the present submission is going to claim."""
         self.repeated: set[Execution] = set()
         """Those whose tasks this run has submitted to run again."""
-        self._by_execution: dict[Execution, dict[tuple[str, Operation], Effect]] = {}
+        self._by_execution: dict[Execution, dict[tuple[str, FileOperation], Effect]] = {}
         self._by_folder: dict[str, list[FileHistory]] = collections.defaultdict(list)
         self._moved_folders: dict[str, Effect] = {}
         self._by_lineage: dict[bytes, list[Execution]] = collections.defaultdict(list)
@@ -79,7 +79,7 @@ class JobEffects:
                 effect.snapshot = entry
                 self.files[entry.path].invalidate()
         elif isinstance(entry, Span):
-            change = Change(Operation.APPEND, entry.path, entry.before, entry.time)
+            change = Change(FileOperation.APPEND, entry.path, entry.before, entry.time)
             effect = self._add_effect(execution, change, entry.path)
             self.files[entry.path].add_span(run, effect, entry)
         else:
@@ -135,7 +135,7 @@ class JobEffects:
     def record(self, rollback: Rollback) -> None:
         if rollback.executions:
             self.files[rollback.path].apply(rollback)
-            self._job.append(Kind.ROLLBACK, NO_KEY, encode_json(rollback))
+            self._job.append(RecordKind.ROLLBACK, NO_KEY, encode_json(rollback))
             self._job.writer.flush()
 
     # Lookups.
@@ -145,7 +145,7 @@ class JobEffects:
 
     def on_path(self, execution: Execution, path: str) -> list[Effect]:
         known = self._by_execution.get(execution, {})
-        return [known[path, operation] for operation in Operation if (path, operation) in known]
+        return [known[path, operation] for operation in FileOperation if (path, operation) in known]
 
     def readers_of(self, effect: Effect, stamp: str | None = None) -> list[Execution]:
         """The other executions that have read the version which this effect has left."""
@@ -185,24 +185,24 @@ class JobEffects:
 
     # Outputs.
 
-    def status_of(self, effect: Effect) -> Status:
+    def status_of(self, effect: Effect) -> EffectStatus:
         if effect.is_rolled_back:
-            return Status.GONE
+            return EffectStatus.GONE
         history = self.files[effect.path]
         script = self._job.script
         if effect.is_cumulative and script.has_replaced(effect.path):
             self.forget(effect.path, [other for other in self._of_earlier_runs(history) if other.is_cumulative])
-            return Status.GONE
+            return EffectStatus.GONE
         status = history.status_of(effect)
-        if status in (Status.GONE, Status.ALTERED) and (effect.is_cumulative or history.is_shared):
+        if status in (EffectStatus.GONE, EffectStatus.ALTERED) and (effect.is_cumulative or history.is_shared):
             status = self._judge_with_this_run(effect, status)
-        if status is Status.ALTERED and effect.is_rewritten_by_task:
-            return Status.GONE
-        if status is Status.ALTERED and self._may_be_region(effect) and script.may_have_recreated(effect.path):
+        if status is EffectStatus.ALTERED and effect.is_rewritten_by_task:
+            return EffectStatus.GONE
+        if status is EffectStatus.ALTERED and self._may_be_region(effect) and script.may_have_recreated(effect.path):
             self.forget(effect.path, self._of_earlier_runs(history))
-            return Status.GONE
-        if status is Status.GONE and self._has_moved_with_folder(stamps.CONTENTS + effect.path, effect.after):
-            return Status.PRESENT
+            return EffectStatus.GONE
+        if status is EffectStatus.GONE and self._has_moved_with_folder(stamps.CONTENTS + effect.path, effect.after):
+            return EffectStatus.PRESENT
         return status
 
     def _of_earlier_runs(self, history: FileHistory) -> list[Effect]:
@@ -214,19 +214,19 @@ class JobEffects:
         is_large = stamps.size_in(effect.before) > stamps.SMALL_BYTES_MAX
         return effect.is_in_place and not is_text and (is_large or self.files[effect.path].is_shared)
 
-    def _judge_with_this_run(self, effect: Effect, status: Status) -> Status:
+    def _judge_with_this_run(self, effect: Effect, status: EffectStatus) -> EffectStatus:
         """Judges again with the records of this run, whose tasks may be the ones that have changed the file."""
         history = self.files[effect.path]
         # A task records a change before it makes it, so the records explain any stamp that was taken before them.
         for attempt in range(_ATTEMPTS if self._job.has_started_tasks else 0):
             stamp = history.stamp()
             self.refresh()
-            status = history.statuses(stamp).get(effect, Status.GONE)
-            if status is not Status.ALTERED or effect.path in self._confirmed_altered:
+            status = history.statuses(stamp).get(effect, EffectStatus.GONE)
+            if status is not EffectStatus.ALTERED or effect.path in self._confirmed_altered:
                 return status
             if attempt == 0:
                 self._job.await_records()
-        if status is Status.ALTERED:
+        if status is EffectStatus.ALTERED:
             self._confirmed_altered.add(effect.path)
         return status
 
@@ -234,12 +234,12 @@ class JobEffects:
         """A path because of which the task cannot be skipped."""
         for effect in self.of(execution):
             status = self.status_of(effect)
-            if status is Status.SUPERSEDED:
+            if status is EffectStatus.SUPERSEDED:
                 is_lost = self._is_version_needed(effect)
-            elif status is Status.ALTERED:
+            elif status is EffectStatus.ALTERED:
                 is_lost = not self.accepts_altered(effect.path)
             else:
-                is_lost = status is Status.GONE
+                is_lost = status is EffectStatus.GONE
             if is_lost:
                 return effect.path
         return None
@@ -279,7 +279,7 @@ class JobEffects:
         keys = (in_epoch(key, epoch) for key, epoch in execution.tasks.items())
         if not (execution.is_reusable and any(key in self._job.contents.values for key in keys)):
             return False
-        return all(self.status_of(effect) is not Status.GONE for effect in self.of(execution))
+        return all(self.status_of(effect) is not EffectStatus.GONE for effect in self.of(execution))
 
     def claim(self, execution: Execution) -> None:
         self.claimed.add(execution)
@@ -319,7 +319,7 @@ class JobEffects:
         """The stamps that the path has had, newest first, back to the last effect that this run relies on."""
         statuses = history.statuses()
         for effect in reversed(history.effects):
-            if statuses[effect] in (Status.PRESENT, Status.SUPERSEDED):
+            if statuses[effect] in (EffectStatus.PRESENT, EffectStatus.SUPERSEDED):
                 if effect.after is not None:
                     yield effect.after
                 if self.is_settled(effect.execution) or effect.execution in self.planned:

@@ -12,9 +12,9 @@ import functools
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
 
-from starling._resume.effects.effect import Effect, Status
+from starling._resume.effects.effect import Effect, EffectStatus
 from starling._resume.effects.job_effects import databases_of
-from starling._resume.journal.executions import LIBRARY_FUNCTION, Execution, Operation
+from starling._resume.journal.executions import LIBRARY_FUNCTION, Execution, FileOperation
 from starling._resume.observing import stamps
 from starling._resume.observing.stamps import FOLDER, MISSING
 from starling._resume.summary import effects_of_other_tasks, enumerate_files, warn
@@ -88,7 +88,7 @@ class OtherTasks:
             for effect in self._effects.of(execution):
                 if not effect.is_cumulative or effect.is_rewritten_by_task:
                     continue
-                if self._effects.status_of(effect) in (Status.PRESENT, Status.ALTERED):
+                if self._effects.status_of(effect) in (EffectStatus.PRESENT, EffectStatus.ALTERED):
                     found.append(effect)
         return found
 
@@ -162,7 +162,7 @@ class OtherTasks:
                 execution = effect.execution
                 is_lost_input = effect.is_cumulative and not effect.is_append and not effect.can_restore
                 is_unrequested = execution.run < self._job.run and not self._effects.is_requested(execution)
-                if is_lost_input and is_unrequested and self._effects.status_of(effect) is Status.PRESENT:
+                if is_lost_input and is_unrequested and self._effects.status_of(effect) is EffectStatus.PRESENT:
                     overwritten[path] = execution
         return overwritten
 
@@ -176,10 +176,12 @@ class OtherTasks:
                 continue
             for effect in self._effects.of(execution):
                 history = self._effects.files[effect.path]
-                if effect.after in (MISSING, FOLDER) or effect.change.operation is Operation.TEMPORARY:
+                if effect.after in (MISSING, FOLDER) or effect.change.operation is FileOperation.TEMPORARY:
                     continue
                 if effect.is_cumulative:
-                    is_left = execution not in self._effects.repeated and history.status_of(effect) is Status.PRESENT
+                    is_left = (
+                        execution not in self._effects.repeated and history.status_of(effect) is EffectStatus.PRESENT
+                    )
                 else:
                     # A task of this run may have written the same bytes.
                     is_left = history.stamp() == effect.after

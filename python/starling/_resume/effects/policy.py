@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Final
 from starling._core.session import Session
 from starling._core.task import PENDING
 from starling._resume.effects.databases import Databases
-from starling._resume.effects.effect import Effect, Status
+from starling._resume.effects.effect import Effect, EffectStatus
 from starling._resume.effects.other_tasks import OtherTasks
 from starling._resume.effects.rollback import OTHER_WRITER, RollbackPlan
-from starling._resume.journal.executions import Execution, Operation
+from starling._resume.journal.executions import Execution, FileOperation
 from starling._resume.journal.relocation import is_within
 from starling._resume.observing import stamps
 from starling._resume.summary import announce, enumerate_files, repeated_effects, warn
@@ -82,7 +82,7 @@ class EffectPolicy:
                 if effect.is_rolled_back or effect.is_append or self._effects.files[effect.path].is_shared:
                     continue
                 is_other_file = stamps.of_output(effect.path) not in (stamps.MISSING, effect.before)
-                if is_other_file and self._effects.status_of(effect) is Status.GONE:
+                if is_other_file and self._effects.status_of(effect) is EffectStatus.GONE:
                     replaced.add(effect.path)
         return replaced
 
@@ -92,7 +92,7 @@ class EffectPolicy:
         plan = RollbackPlan(job).add(self._unfinished)
         for path, history in list(self._effects.files.items()):
             cumulative = [effect for effect in history.effects if effect.is_cumulative]
-            if any(self._effects.status_of(effect) is Status.ALTERED for effect in cumulative):
+            if any(self._effects.status_of(effect) is EffectStatus.ALTERED for effect in cumulative):
                 plan.obstacles[path] = OTHER_WRITER
         if not job.script.may_skip_finished_tasks():
             obstacles = RollbackPlan(job).add(self._find_outdated()).obstacles
@@ -116,7 +116,7 @@ class EffectPolicy:
             if execution.is_finished and any(effect.is_cumulative for effect in own):
                 inputs = [key for key in execution.inputs if key.startswith(stamps.CONTENTS)]
                 has_inputs = all(effects.holds(key, execution.inputs[key], execution) for key in inputs)
-                if not has_inputs or any(effects.status_of(effect) is Status.GONE for effect in own):
+                if not has_inputs or any(effects.status_of(effect) is EffectStatus.GONE for effect in own):
                     outdated.append(execution)
         return outdated
 
@@ -172,7 +172,7 @@ class EffectPolicy:
         if self._job.has_started_tasks:
             for execution in executions:
                 for effect in self._effects.of(execution):
-                    if effect.is_cumulative and self._effects.status_of(effect) is Status.PRESENT:
+                    if effect.is_cumulative and self._effects.status_of(effect) is EffectStatus.PRESENT:
                         shared.add(effect.path)
         if shared:
             self._effects.refresh()
@@ -214,7 +214,7 @@ class EffectPolicy:
 
     def _is_missing(self, effect: Effect) -> bool:
         """True if the effect was rolled back, and nothing has taken its place."""
-        if effect.execution in self._effects.repeated or effect.change.operation is Operation.TEMPORARY:
+        if effect.execution in self._effects.repeated or effect.change.operation is FileOperation.TEMPORARY:
             return False
         if effect.is_cumulative:
             return bool(effect.execution.tasks) and not self._job.has_changes()

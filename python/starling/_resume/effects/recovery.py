@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Final
 
 from starling._resume.effects import rewrites
 from starling._resume.effects.copies import Copies, move_file
-from starling._resume.effects.effect import Effect, Status
+from starling._resume.effects.effect import Effect, EffectStatus
 from starling._resume.journal.contents import Contents, FileRecord
-from starling._resume.journal.executions import Change, Execution, Operation
+from starling._resume.journal.executions import Change, Execution, FileOperation
 from starling._resume.journal.folder import Folder, LocalFolder
-from starling._resume.journal.records import Kind, digest
+from starling._resume.journal.records import RecordKind, digest
 from starling._resume.journal.relocation import Relocation
 from starling._resume.observing import stamps
 from starling._resume.summary import announce, enumerate_files
@@ -117,14 +117,14 @@ def recover_rows(job: JournalRun) -> None:
         if appended.stamp != stamps.MISSING and not last.was_alive_at(stamps.mtime_ns_in(appended.stamp) / 1e9):
             continue
         for effect, status in appended.statuses.items():
-            if status is Status.GONE and effect.execution in latest and not appended.ranges[effect]:
+            if status is EffectStatus.GONE and effect.execution in latest and not appended.ranges[effect]:
                 _append_again(job, effect)
 
 
 def _append_again(job: JournalRun, effect: Effect) -> None:
     for span in list(effect.spans.values()):
-        change = Change(Operation.APPEND, span.path, stamps.status(span.path), time.time(), span.head, span.number)
-        job.append(Kind.CHANGE, effect.execution.id, change.encode())
+        change = Change(FileOperation.APPEND, span.path, stamps.status(span.path), time.time(), span.head, span.number)
+        job.append(RecordKind.CHANGE, effect.execution.id, change.encode())
         job.writer.flush()
         with open(span.path, "ab") as file:
             file.write(span.head)

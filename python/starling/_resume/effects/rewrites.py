@@ -15,7 +15,7 @@ from starling._resume.effects.copies import Copies
 from starling._resume.journal.contents import Contents
 from starling._resume.journal.executions import Rollback
 from starling._resume.journal.folder import Folder
-from starling._resume.journal.records import NO_KEY, Kind, encode_json
+from starling._resume.journal.records import NO_KEY, RecordKind, encode_json
 from starling._resume.journal.writer import Destination, Writer
 from starling._resume.observing import stamps
 from starling._resume.summary import repeated_effects
@@ -74,7 +74,7 @@ def complete_interrupted(folder: Folder, contents: Contents, copies: Copies) -> 
             if not relocation.may_be_of_original(path) and _complete(path, start, end):
                 contents.rollbacks.append((run, rollback))
                 writer = Writer(Destination(folder.location, run, None), lambda reason: None)
-                writer.append(Kind.ROLLBACK, NO_KEY, encode_json(rollback))
+                writer.append(RecordKind.ROLLBACK, NO_KEY, encode_json(rollback))
                 writer.end_segment()
             else:
                 copies.add(path, io.BytesIO(end))

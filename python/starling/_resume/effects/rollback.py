@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from starling._resume.effects import actions
 from starling._resume.effects.appends import AppendedBytes, Range
-from starling._resume.effects.effect import Effect, Status
+from starling._resume.effects.effect import Effect, EffectStatus
 from starling._resume.effects.history import FileHistory, have_same_version
 from starling._resume.effects.job_effects import databases_of
 from starling._resume.effects.rewrites import BUFFER_BYTES
@@ -123,21 +123,23 @@ class RollbackPlan:
         # The task may have gone on to write there.
         before = {}
         for effect in reversed(effects):
-            if effect is not arrival and self._effects.status_of(effect) is Status.PRESENT:
+            if effect is not arrival and self._effects.status_of(effect) is EffectStatus.PRESENT:
                 before[effect.path] = stamps.project(stamps.STATUS, effect.before)
         return stamps.of_tree(arrival.path, before) == change.data.decode()
 
     def _add_file(self, history: FileHistory, chosen: set[Effect]) -> None:
         """Plans the rollback of the chosen effects on one path."""
         statuses = {effect: self._effects.status_of(effect) for effect in chosen}
-        if Status.ALTERED in statuses.values():
+        if EffectStatus.ALTERED in statuses.values():
             if self._job.script.has_edited(history.path):
                 self._add_doubt(history.path, next(iter(chosen)).execution)
             else:
                 self.obstacles[history.path] = OTHER_WRITER
             return
         known = history.statuses()
-        present = [effect for effect in history.effects if known[effect] in (Status.PRESENT, Status.SUPERSEDED)]
+        present = [
+            effect for effect in history.effects if known[effect] in (EffectStatus.PRESENT, EffectStatus.SUPERSEDED)
+        ]
         first_chosen = next((index for index, effect in enumerate(present) if effect in chosen), len(present))
         if not all(effect.is_append for effect in present[first_chosen:]):
             self._add_write(history, present, first_chosen)
@@ -146,12 +148,12 @@ class RollbackPlan:
             self._forget_dependents(writers[0], later)
         elif any(effect.is_append for effect in chosen):
             self._add_cut(history.locate_appends(), chosen)
-        gone = [effect for effect in chosen if statuses[effect] is Status.GONE]
+        gone = [effect for effect in chosen if statuses[effect] is EffectStatus.GONE]
         if any(effect.is_in_place for effect in gone):
             # Only the first of a series of lost updates explains the file, so the others are forgotten with it.
             for effect, status in list(known.items()):
                 is_earlier_update = effect.is_in_place and effect.execution.run < self._job.run
-                if is_earlier_update and status is Status.GONE and effect not in chosen:
+                if is_earlier_update and status is EffectStatus.GONE and effect not in chosen:
                     gone.append(effect)
         self._steps.append(_Step(history.path, gone))
 
@@ -216,7 +218,7 @@ class RollbackPlan:
         """Forgets all appends that the file has lost. Otherwise each of their tasks would search the file again."""
         lost = []
         for effect, status in appended.statuses.items():
-            if status is Status.GONE and not appended.ranges[effect] and effect.execution.run < self._job.run:
+            if status is EffectStatus.GONE and not appended.ranges[effect] and effect.execution.run < self._job.run:
                 lost.append(effect)
         self._steps.append(_Step(appended.path, lost))
 

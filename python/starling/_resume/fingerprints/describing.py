@@ -12,10 +12,10 @@ from starling._core.keys import has_token
 from starling._core.session import Session
 from starling._core.task import Task as ClusterTask
 from starling._dask_compat import task_shapes
-from starling._dask_compat.flat_tasks import FlatTask, Kind, Operand, Pattern, flatten_with_keys
+from starling._dask_compat.flat_tasks import FlatTask, Operand, OperandKind, Pattern, flatten_with_keys
 from starling._dask_compat.graphs import Alias, DataNode, GraphNode, Task, TaskRef
 from starling._dask_compat.lazy_tasks import ChainTask, LayerTask
-from starling._dask_compat.task_shapes import Shape
+from starling._dask_compat.task_shapes import TaskShape
 from starling._graph.graph import Key, layer_of
 from starling._resume.fingerprints import identity, rules
 from starling._resume.fingerprints.bytecode import MARSHAL_VERSION
@@ -84,7 +84,7 @@ class Describer:
         self._patterns: dict[Pattern, _PatternDescription | None] = {}
         # These caches are keyed by `id`. The last two hold their objects too, so that no id is reused.
         self._functions: dict[int, _FunctionDescription | None] = {}
-        self._shape_hashes: dict[int, tuple[Shape, bytes]] = {}
+        self._shape_hashes: dict[int, tuple[TaskShape, bytes]] = {}
         self._rule_flags: dict[int, tuple[Any, bool]] = {}
 
     def describe_all(self, wanted: Iterable[Key]) -> dict[Key, Description]:
@@ -302,7 +302,7 @@ class Describer:
         local_id = b"C" + self._hash_shape(shape) + self.hasher.encode(literals, traits)
         return local_id, inputs
 
-    def _calls_function_with_rule(self, shape: Shape, literals: Sequence[Any]) -> bool:
+    def _calls_function_with_rule(self, shape: TaskShape, literals: Sequence[Any]) -> bool:
         for operands, _ in shape.calls:
             # The first operand of a call is its function, which is a literal.
             _, function_index = operands[0]
@@ -318,7 +318,7 @@ class Describer:
         return has_rule
 
     def _apply_rules(
-        self, shape: Shape, literals: list[Any], inputs: list[Key], traits: Traits
+        self, shape: TaskShape, literals: list[Any], inputs: list[Key], traits: Traits
     ) -> tuple[list[Any], list[Key]]:
         """Returns the literals and the inputs to hash for a task that calls known readers or writers.
 
@@ -327,9 +327,9 @@ class Describer:
         """
         data_nodes = [self._find_data_node(key) for key in inputs]
         operand_values: dict[int, list[Any]] = {
-            Kind.LITERAL: literals,
-            Kind.INPUT: [rules.COMPUTED if node is None else node.value for node in data_nodes],
-            Kind.CALL: [],
+            OperandKind.LITERAL: literals,
+            OperandKind.INPUT: [rules.COMPUTED if node is None else node.value for node in data_nodes],
+            OperandKind.CALL: [],
         }
         covered_by_rules: set[Operand] = set()
         still_needed = {shape.result}
@@ -339,7 +339,7 @@ class Describer:
             encoded = None
             if self._has_rule(call.function):
                 encoded = identity.apply_rule(self._job, self.hasher, call, traits)
-            operand_values[Kind.CALL].append(_evaluate_container(call))
+            operand_values[OperandKind.CALL].append(_evaluate_container(call))
             # `encoded` is `None` without a rule, and empty if the rule has failed.
             identities.append(encoded.hex() if encoded else encoded)
             if encoded is None:
@@ -350,12 +350,12 @@ class Describer:
         omitted = covered_by_rules - still_needed
         kept_literals = []
         for index, literal in enumerate(literals):
-            is_omitted = (Kind.LITERAL, index) in omitted
+            is_omitted = (OperandKind.LITERAL, index) in omitted
             kept_literals.append(None if is_omitted else literal)
         kept_inputs = []
         for index, key in enumerate(inputs):
             # A rule does not see the result of another task, so such an input always stays.
-            if data_nodes[index] is None or (Kind.INPUT, index) not in omitted:
+            if data_nodes[index] is None or (OperandKind.INPUT, index) not in omitted:
                 kept_inputs.append(key)
         return kept_literals + identities, kept_inputs
 
@@ -368,7 +368,7 @@ class Describer:
             return node
         return None
 
-    def _hash_shape(self, shape: Shape) -> bytes:
+    def _hash_shape(self, shape: TaskShape) -> bytes:
         if id(shape) not in self._shape_hashes:
             encoded = marshal.dumps((shape.calls, shape.result), MARSHAL_VERSION)
             self._shape_hashes[id(shape)] = (shape, digest(encoded))

@@ -15,7 +15,7 @@ from starling._resume.fingerprints.hashing import HashedFacts, Hasher, looks_lik
 from starling._resume.fingerprints.rules import BoundCall, FileAccess, NotResumableError
 from starling._resume.journal import save_requests
 from starling._resume.journal.executions import Execution
-from starling._resume.journal.records import RECEIPT, Kind, digest, in_epoch
+from starling._resume.journal.records import RECEIPT, RecordKind, digest, in_epoch
 from starling._resume.journal.save_requests import KnownFiles, Outputs
 
 if TYPE_CHECKING:
@@ -132,7 +132,7 @@ def add_input_stamps(job: JournalRun, fingerprint: bytes, traits: Traits) -> byt
     stamps = digest(traits.input_stamps)
     previous_stamps = job.contents.notes.get(fingerprint)
     if previous_stamps != stamps:
-        job.append(Kind.NOTE, fingerprint, stamps)
+        job.append(RecordKind.NOTE, fingerprint, stamps)
         if previous_stamps is not None:
             job.summary.changed_inputs.add(traits.input_name)
     return digest(fingerprint + stamps)

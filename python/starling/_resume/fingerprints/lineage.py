@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from starling._resume.journal.records import NO_KEY, Kind, digest
+from starling._resume.journal.records import NO_KEY, RecordKind, digest
 
 if TYPE_CHECKING:
     from starling._resume.journal_run import JournalRun
@@ -34,7 +34,7 @@ class Lineages:
         first_stamps = contents.first_notes.get(lineage) or contents.notes.get(lineage)
         if first_stamps is None:
             first_stamps = digest(input_stamps)
-            self._job.append(Kind.NOTE, lineage, first_stamps)
+            self._job.append(RecordKind.NOTE, lineage, first_stamps)
         return digest(lineage + first_stamps)
 
     def add_future(self, fingerprint: bytes, lineage: bytes) -> None:
@@ -45,5 +45,5 @@ class Lineages:
         """Records the lineages of the tasks that are about to run. `lineages` has them by the tasks' journal keys."""
         pairs = b"".join(key + lineage for key, lineage in lineages.items() if key != lineage)
         if pairs:
-            self._job.append(Kind.LINEAGES, NO_KEY, pairs)
+            self._job.append(RecordKind.LINEAGES, NO_KEY, pairs)
             self._job.writer.flush()

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from starling._resume.journal import records
 from starling._resume.journal.executions import Change, Execution, ProcessState, Rollback, Snapshot, Span
 from starling._resume.journal.folder import IS_FOLDER, Folder
-from starling._resume.journal.records import Kind, SavedValue
+from starling._resume.journal.records import RecordKind, SavedValue
 from starling._resume.journal.relocation import Relocation
 from starling._resume.journal.runs import RunInfo
 from starling.errors import ResumeError
@@ -20,7 +20,16 @@ from starling.errors import ResumeError
 _REMOVAL_ATTEMPTS: Final = 3
 """Workers may still add files while a job's folder is being removed."""
 _EXECUTION_KINDS: Final = frozenset(
-    (Kind.BEGINNING, Kind.CHANGE, Kind.SPAN, Kind.SNAPSHOT, Kind.DATABASE, Kind.TABLES, Kind.FAILURE, Kind.EXECUTION)
+    (
+        RecordKind.BEGINNING,
+        RecordKind.CHANGE,
+        RecordKind.SPAN,
+        RecordKind.SNAPSHOT,
+        RecordKind.DATABASE,
+        RecordKind.TABLES,
+        RecordKind.FAILURE,
+        RecordKind.EXECUTION,
+    )
 )
 """The kinds of records whose key is the id of an execution."""
 _KEY_AND_LINEAGE: Final = struct.Struct(f"{records.KEY_BYTES}s{records.KEY_BYTES}s")
@@ -174,9 +183,9 @@ class Follower:
         for kind, key, body in intact:
             offset += records.encoded_size(body)
             # Only the executions that change files are of interest, and their first record is of one of these kinds.
-            if kind in (Kind.BEGINNING, Kind.CHANGE) or key in executions:
+            if kind in (RecordKind.BEGINNING, RecordKind.CHANGE) or key in executions:
                 self._reader.add_record(self._run, name, kind, key, body)
-                if kind == Kind.EXECUTION:
+                if kind == RecordKind.EXECUTION:
                     ended.append(executions[key])
         self._offsets[name] = offset
         return ended
@@ -227,42 +236,42 @@ class _RecordReader:
 
     def add_record(self, run: int, file_name: str, kind: int, key: bytes, body: bytes) -> None:
         contents = self._contents
-        if kind == Kind.VALUE:
+        if kind == RecordKind.VALUE:
             contents.values[key] = SavedValue(run, file_name, body)
-        elif kind == Kind.RECEIPTS:
+        elif kind == RecordKind.RECEIPTS:
             execution = self._empty_executions.setdefault(key, Execution(state=key, is_reusable=True))
             self._add_receipts(body, run, execution)
-        elif kind == Kind.ABSORBED:
+        elif kind == RecordKind.ABSORBED:
             # These count as run 0, so that any real execution in the same epoch takes precedence.
             self._add_receipts(body, 0, Execution(is_reusable=True))
-        elif kind == Kind.STATE:
+        elif kind == RecordKind.STATE:
             contents.states[key] = ProcessState.decode(self._load_fields(run, body))
         elif kind in _EXECUTION_KINDS:
             self._add_to_execution(run, kind, key, self._load_fields(run, body))
-        elif kind == Kind.ROLLBACK:
+        elif kind == RecordKind.ROLLBACK:
             rollback = Rollback(*self._load_fields(run, body))
             contents.rollbacks.append((run, rollback))
-        elif kind == Kind.DATASET_FILE:
+        elif kind == RecordKind.DATASET_FILE:
             snapshot = Snapshot(*self._load_fields(run, body))
             contents.dataset_files.append((run, snapshot))
             self._note_alive(run, snapshot.time)
-        elif kind == Kind.LINEAGES:
+        elif kind == RecordKind.LINEAGES:
             contents.lineages.update(_KEY_AND_LINEAGE.iter_unpack(body))
-        elif kind == Kind.END_OF_RUN:
+        elif kind == RecordKind.END_OF_RUN:
             ended, is_complete = json.loads(body)
             contents.runs[run].add_end(ended, is_complete)
-        elif kind == Kind.STAMPS:
+        elif kind == RecordKind.STAMPS:
             self._add_version_1_stamps(run, key, json.loads(body))
-        elif kind == Kind.DRAWS:
+        elif kind == RecordKind.DRAWS:
             for start in range(0, len(body), records.KEY_BYTES):
                 contents.draws[body[start : start + records.KEY_BYTES]] = run
-        elif kind == Kind.VOLATILE:
+        elif kind == RecordKind.VOLATILE:
             contents.volatile[key] = body.decode(errors="replace")
-        elif kind == Kind.NOTE:
+        elif kind == RecordKind.NOTE:
             if key in contents.notes:
                 contents.first_notes.setdefault(key, contents.notes[key])
             contents.notes[key] = body
-        elif kind == Kind.MANIFEST:
+        elif kind == RecordKind.MANIFEST:
             self._add_manifest(run, json.loads(body))
 
     def _add_manifest(self, run: int, manifest: dict[str, Any]) -> None:
@@ -290,30 +299,30 @@ class _RecordReader:
         if execution is None:
             execution = Execution(id=execution_id, run=run)
             self._contents.executions[execution_id] = execution
-        if kind == Kind.BEGINNING:
+        if kind == RecordKind.BEGINNING:
             receipts, execution.function = fields
             execution.add_tasks(receipts)
-        elif kind == Kind.DATABASE:
+        elif kind == RecordKind.DATABASE:
             path, database_stamps = fields
             execution.opened_databases[path] = database_stamps
-        elif kind == Kind.TABLES:
+        elif kind == RecordKind.TABLES:
             path, tables = fields
             execution.changed_tables[path] = tables
-        elif kind == Kind.FAILURE:
+        elif kind == RecordKind.FAILURE:
             execution.has_failed = True
-        elif kind == Kind.EXECUTION:
+        elif kind == RecordKind.EXECUTION:
             self._add_receipts(execution.decode(fields), run, execution)
             # Starling 0.2 does not tell a failed task from one that always runs. It records neither field for both.
             if not execution.tasks and not execution.function:
                 execution.has_failed = True
-        elif kind == Kind.CHANGE:
+        elif kind == RecordKind.CHANGE:
             change = Change.decode(fields)
             self._add_file_record(FileRecord(run, execution, change))
             if not execution.has_ended:
                 execution.changes.append(change)
-        elif kind == Kind.SPAN:
+        elif kind == RecordKind.SPAN:
             self._add_file_record(FileRecord(run, execution, Span.decode(fields)))
-        elif kind == Kind.SNAPSHOT:
+        elif kind == RecordKind.SNAPSHOT:
             self._add_file_record(FileRecord(run, execution, Snapshot(*fields)))
 
     def _add_file_record(self, record: FileRecord) -> None:

@@ -16,7 +16,7 @@ _MISSING: Final = "missing"
 """The stored stamp of a path that does not exist. `observing/` writes it, and is a layer above this one."""
 
 
-class Operation(str, enum.Enum):
+class FileOperation(str, enum.Enum):
     """What a change does to its path."""
 
     WRITE = "write"
@@ -35,7 +35,7 @@ class Operation(str, enum.Enum):
 class Change(NamedTuple):
     """What a task is about to do to a path. It is recorded first, so that it can be rolled back if the task dies."""
 
-    operation: Operation
+    operation: FileOperation
     path: str
     before: str
     """The stamp of the path before the change."""
@@ -61,8 +61,8 @@ class Change(NamedTuple):
     def decode(cls, fields: Sequence[Any]) -> Change:
         operation, path, before, time, data, number, destination = fields
         data = None if data is None else base64.b64decode(data)
-        operation = Operation(operation)
-        if operation is Operation.APPEND:
+        operation = FileOperation(operation)
+        if operation is FileOperation.APPEND:
             return cls(operation, path, before, time, data, span_number=number)
         if before == _MISSING:
             return cls(operation, path, before, time, data, exist_ok=number == 1)

@@ -44,7 +44,7 @@ _LABEL_BYTES_MAX: Final = 255
 """The length of a label is stored in one byte."""
 
 
-class Kind(enum.IntEnum):
+class RecordKind(enum.IntEnum):
     """The kinds of records. A reader ignores those that it does not know."""
 
     VALUE = 1
@@ -109,7 +109,7 @@ def checksum_seed(name: str) -> int:
     return zlib.crc32(name.encode())
 
 
-def encode(seed: int, kind: Kind, key: bytes, body: bytes) -> bytes:
+def encode(seed: int, kind: RecordKind, key: bytes, body: bytes) -> bytes:
     """Returns a record for the file that has this `checksum_seed`."""
     content = b"%c%b%b" % (kind, key, body)
     return _RECORD_HEADER.pack(_MARKER, len(content), zlib.crc32(content, seed)) + content

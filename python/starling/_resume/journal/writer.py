@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from starling._protocol.wire import Buffer, nbytes
 from starling._resume.journal import records
 from starling._resume.journal.folder import LocalFolder, open_folder
-from starling._resume.journal.records import Kind, ValueInfo
+from starling._resume.journal.records import RecordKind, ValueInfo
 
 SYNC_SECONDS: Final = 3.0
 """The interval at which background threads sync or upload the records."""
@@ -103,11 +103,11 @@ class Writer:
         self.has_stopped = False
         """True after a permanent failure."""
 
-    def append(self, kind: Kind, key: bytes, body: bytes) -> None:
+    def append(self, kind: RecordKind, key: bytes, body: bytes) -> None:
         """Buffers a record."""
         with self._lock:
             # Only the small records of data set files tell the job's files from others, so they may exceed the limit.
-            if self._reserve(len(body)) or (kind is Kind.DATASET_FILE and not self.has_stopped):
+            if self._reserve(len(body)) or (kind is RecordKind.DATASET_FILE and not self.has_stopped):
                 segment = self._get_segment_for_writing()
                 segment.unwritten_index += records.encode(segment.checksum_seed, kind, key, body)
 
@@ -123,13 +123,13 @@ class Writer:
         if self._receipts:
             body = bytes(self._receipts)
             self._receipts.clear()
-            self.append(Kind.RECEIPTS, self._receipts_state, body)
+            self.append(RecordKind.RECEIPTS, self._receipts_state, body)
 
     def append_value(self, key: bytes, info: ValueInfo, pieces: Sequence[Buffer]) -> None:
         """Adds the record of a value. The pieces are not used after this returns."""
         size = nbytes(pieces)
         if size <= records.INLINE_BYTES_MAX:
-            self.append(Kind.VALUE, key, records.encode_value(info, pieces))
+            self.append(RecordKind.VALUE, key, records.encode_value(info, pieces))
             return
         checksum = records.checksum_of(pieces)
         with self._lock:
@@ -142,7 +142,7 @@ class Writer:
                 self._handle_error(error)
                 return
             body = records.encode_value(info, pieces, segment.data_offset, checksum)
-            segment.unwritten_index += records.encode(segment.checksum_seed, Kind.VALUE, key, body)
+            segment.unwritten_index += records.encode(segment.checksum_seed, RecordKind.VALUE, key, body)
             segment.data_offset += size
         if segment.unwritten_data and segment.data_offset > _BUFFERED_BYTES_MAX:
             self.sync()

@@ -10,8 +10,8 @@ import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
-from starling._resume.journal.executions import LIBRARY_FUNCTION, Change, Execution, Operation, Snapshot, Span
-from starling._resume.journal.records import KEY_BYTES, Kind, encode_json
+from starling._resume.journal.executions import LIBRARY_FUNCTION, Change, Execution, FileOperation, Snapshot, Span
+from starling._resume.journal.records import KEY_BYTES, RecordKind, encode_json
 from starling._resume.observing import stamps
 from starling._resume.observing.appending import Appender
 from starling._resume.observing.callers import Caller, CodeOrigin
@@ -29,7 +29,7 @@ _BEING_WRITTEN: Final = ""
 
 
 class Recorder(Protocol):
-    def log(self, kind: Kind, execution: bytes, body: bytes, is_urgent: bool = False) -> None:
+    def log(self, kind: RecordKind, execution: bytes, body: bytes, is_urgent: bool = False) -> None:
         """Writes a record. An urgent one survives a kill right after the access, also in an object store."""
 
     def begin_dataset_file(self, path: str) -> None:
@@ -165,7 +165,7 @@ class Accesses:
 
     # Writes.
 
-    def write(self, caller: Caller, path: str, operation: Operation = Operation.WRITE) -> None:
+    def write(self, caller: Caller, path: str, operation: FileOperation = FileOperation.WRITE) -> None:
         if self.is_known_writer(caller):
             self._recorder.begin_dataset_file(path)
             return
@@ -176,23 +176,23 @@ class Accesses:
             self.refuse(caller, f"writes more than {_ENTRIES_MAX:,} files")
             return
         if self._is_temporary(path):
-            operation = Operation.TEMPORARY
-        elif operation is Operation.UPDATE:
+            operation = FileOperation.TEMPORARY
+        elif operation is FileOperation.UPDATE:
             self.read(caller, stamps.CONTENTS + path)
         elif stamps.CONTENTS + path in self._inputs:
-            operation = Operation.REWRITE
+            operation = FileOperation.REWRITE
         before = MISSING if self._has_created(path) else stamps.of_output(path)
         size = stamps.size_in(before)
         if size < 0 and before not in (MISSING, FOLDER):
             # This is a symbolic link or a special file.
             return
-        if operation in (Operation.UPDATE, Operation.REWRITE):
+        if operation in (FileOperation.UPDATE, FileOperation.REWRITE):
             self._check_guards(path)
             if size > 0:
                 self.has_updates = True
         else:
             self._written_whole.add(path)
-        if operation is Operation.UPDATE:
+        if operation is FileOperation.UPDATE:
             self._open_for_update.add(path)
         # A rollback restores the mode, and the contents of a small file.
         change = Change(operation, path, before, time.time())
@@ -253,7 +253,7 @@ class Accesses:
         if last is None or last.stamp != stamp or last.is_final != is_final:
             snapshot = Snapshot(path, stamp, time.time(), is_final)
             self._snapshots[path] = snapshot
-            self._recorder.log(Kind.SNAPSHOT, self.id, encode_json(snapshot))
+            self._recorder.log(RecordKind.SNAPSHOT, self.id, encode_json(snapshot))
 
     def make_folder(self, caller: Caller, path: str, exist_ok: bool) -> None:
         if self.is_known_writer(caller) or path in self.written:
@@ -263,7 +263,7 @@ class Accesses:
             self.written[path] = FOLDER
         elif before == MISSING and stamps.status(os.path.dirname(path)) == FOLDER:
             self.written[path] = MISSING
-            operation = Operation.TEMPORARY if self._is_temporary(path) else Operation.WRITE
+            operation = FileOperation.TEMPORARY if self._is_temporary(path) else FileOperation.WRITE
             self._record_beginning(caller)
             self._record(Change(operation, path, MISSING, time.time(), exist_ok=exist_ok))
 
@@ -292,7 +292,7 @@ class Accesses:
         self._move_destinations.append(destination)
         self._record_beginning(caller)
         tree_stamp = stamps.take(stamps.TREE + source).encode() if before == FOLDER else None
-        self._record(Change(Operation.MOVE, source, before, time.time(), tree_stamp, destination=destination))
+        self._record(Change(FileOperation.MOVE, source, before, time.time(), tree_stamp, destination=destination))
 
     # Appends.
 
@@ -334,15 +334,15 @@ class Accesses:
         if not self.has_changes:
             self.has_changes = True
             body = encode_json([self._receipts.hex(), caller.function or LIBRARY_FUNCTION])
-            self._recorder.log(Kind.BEGINNING, self.id, body)
+            self._recorder.log(RecordKind.BEGINNING, self.id, body)
 
     def _record(self, entry: Change | Span) -> None:
         if isinstance(entry, Span):
-            self._recorder.log(Kind.SPAN, self.id, entry.encode(), is_urgent=True)
+            self._recorder.log(RecordKind.SPAN, self.id, entry.encode(), is_urgent=True)
             return
         self._change_count += 1
-        can_be_repeated = entry.operation in (Operation.WRITE, Operation.TEMPORARY)
-        self._recorder.log(Kind.CHANGE, self.id, entry.encode(), is_urgent=not can_be_repeated)
+        can_be_repeated = entry.operation in (FileOperation.WRITE, FileOperation.TEMPORARY)
+        self._recorder.log(RecordKind.CHANGE, self.id, entry.encode(), is_urgent=not can_be_repeated)
 
     # Databases of SQLite.
 
@@ -352,7 +352,7 @@ class Accesses:
             stamps_before = stamps.of_database(path)
             self._databases[path] = _OpenedDatabase(caller, stamps_before)
             if caller.function is not None:
-                self._recorder.log(Kind.DATABASE, self.id, encode_json([path, stamps_before]))
+                self._recorder.log(RecordKind.DATABASE, self.id, encode_json([path, stamps_before]))
 
     def open_shared_database(self, caller: Caller, path: str) -> None:
         """This connection may change any table unobserved, so a record of the changed tables would be incomplete."""
@@ -445,7 +445,7 @@ class Accesses:
             self._record_beginning(caller)
             if path in self._changed_tables and path not in self._shared_databases:
                 tables = sorted(self._changed_tables[path])
-                self._recorder.log(Kind.TABLES, self.id, encode_json([path, tables]))
+                self._recorder.log(RecordKind.TABLES, self.id, encode_json([path, tables]))
             self.has_updates = True
             self.escape(caller, f"the database {path}")
 

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from starling._resume.journal.executions import Change, Operation, Span
+from starling._resume.journal.executions import Change, FileOperation, Span
 from starling._resume.observing import stamps
 
 _COPIED_BYTES_MAX: Final = 1024 * 1024
@@ -60,7 +60,7 @@ class Appender:
         before = stamps.status(self._path)
         self._written_bytes += len(data)
         if self._written_bytes <= _COPIED_BYTES_MAX:
-            self._record(Change(Operation.APPEND, self._path, before, time.time(), data, self._append_count))
+            self._record(Change(FileOperation.APPEND, self._path, before, time.time(), data, self._append_count))
         else:
             self.has_spans = True
             offset = stamps.size_in(before)

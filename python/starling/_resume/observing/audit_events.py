@@ -13,7 +13,7 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any, Final
 
-from starling._resume.journal.executions import Operation
+from starling._resume.journal.executions import FileOperation
 from starling._resume.observing import observer, sqlite_tables, stamps
 from starling._resume.observing.accesses import CONNECTION, SUBPROCESS
 from starling._resume.observing.callers import CodeOrigin, is_users_file, origin_of
@@ -52,7 +52,7 @@ def _on_open(frame: FrameType, name: Any, _mode: Any, flags: int) -> None:
                 ObservedWrite.watch(path)
         return
     starts_empty = flags & (os.O_TRUNC | os.O_EXCL)
-    report_path(frame, "write", path, Operation.WRITE if starts_empty else Operation.UPDATE)
+    report_path(frame, "write", path, FileOperation.WRITE if starts_empty else FileOperation.UPDATE)
 
 
 def _on_listdir(frame: FrameType, name: Any) -> None:
@@ -101,7 +101,7 @@ def _on_symlink(frame: FrameType, _source: Any, name: Any, dir_fd: int) -> None:
 
 
 def _on_truncate(frame: FrameType, name: Any, _length: int) -> None:
-    _report_change("write", frame, name, None, Operation.UPDATE)
+    _report_change("write", frame, name, None, FileOperation.UPDATE)
 
 
 def _on_rename(frame: FrameType, old_name: Any, new_name: Any, old_dir_fd: int, new_dir_fd: int) -> None:

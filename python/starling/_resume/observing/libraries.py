@@ -19,7 +19,7 @@ from starling._dask_compat import patching, private_members
 from starling._dask_compat.patches import journal as journal_patches
 from starling._dask_compat.patches.journal import FLUSHES, OPENERS, WRITES_FOLDER, ZARR_SETTERS, Opens
 from starling._protocol import main_thread
-from starling._resume.journal.executions import Operation
+from starling._resume.journal.executions import FileOperation
 from starling._resume.observing import observer, stamps
 from starling._resume.observing.accesses import CONNECTION
 from starling._resume.observing.observer import observing, report_path, resolve, this_thread
@@ -153,7 +153,7 @@ def _report_files(frame: types.FrameType, source: Any, mode: str) -> None:
         if mode == WRITES_FOLDER:
             observer.report(frame, "refuse", "writes a dataset with PyArrow, whose files are unknown")
         elif not mode.startswith("r") or "+" in mode:
-            operation = Operation.WRITE if mode.startswith(("w", "x")) else Operation.UPDATE
+            operation = FileOperation.WRITE if mode.startswith(("w", "x")) else FileOperation.UPDATE
             report_path(frame, "write", path, operation)
         elif "*" in path and not os.path.exists(path):
             _report_pattern(frame, path)

@@ -16,7 +16,7 @@ import traceback
 from typing import TYPE_CHECKING, Final
 
 from starling._resume.hooks import launcher
-from starling._resume.journal.executions import Operation
+from starling._resume.journal.executions import FileOperation
 from starling._resume.journal.records import digest
 from starling._resume.journal.runs import CLOCK_SKEW_SECONDS
 from starling._resume.observing import stamps
@@ -75,7 +75,7 @@ class ScriptFiles:
         elif action == "open_for_appending":
             self._note_append(name)
         elif action == "write":
-            self._note_write(name, is_edit=name in self._read or Operation.UPDATE in details)
+            self._note_write(name, is_edit=name in self._read or FileOperation.UPDATE in details)
         elif action == "remove":
             self._note_write(name, is_edit=False)
         elif action == "move":

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from dask.array.chunk import getitem
 
 from starling._dask_compat.exchange import bundle_of, writes_of
-from starling._dask_compat.flat_tasks import Kind
+from starling._dask_compat.flat_tasks import OperandKind
 from starling._dask_compat.fused_tasks import last_step, without_last_step
 from starling._dask_compat.graphs import TASK_CLASSES, Alias, GraphNode, Task, TaskRef, dependents_of
 from starling._dask_compat.lazy_tasks import ChainTask, expand_node, flatten_node
@@ -250,18 +250,18 @@ def _as_view(node: GraphNode) -> _BlockView | None:
     # This walks from the result back to the input, through calls of the form `getitem(block, literal)`.
     indexes: list[Any] = []
     kind, number = task.structure.resolve(task.structure.result)
-    while kind == Kind.CALL:
+    while kind == OperandKind.CALL:
         operands, keywords = task.structure.calls[number]
         if keywords or len(operands) != 3:
             return None
         function, block, index = map(task.structure.resolve, operands)
         _, function_number = function
         index_kind, index_number = index
-        if task.literals[function_number] is not getitem or index_kind != Kind.LITERAL:
+        if task.literals[function_number] is not getitem or index_kind != OperandKind.LITERAL:
             return None
         indexes.insert(0, task.literals[index_number])
         kind, number = block
-    if kind != Kind.INPUT or not all(map(_is_basic_index, indexes)):
+    if kind != OperandKind.INPUT or not all(map(_is_basic_index, indexes)):
         return None
     return _BlockView(task.inputs[0], tuple(indexes))
 

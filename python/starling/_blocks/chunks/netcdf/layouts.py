@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 from starling._blocks.chunks.assembly import Encoding
 from starling._blocks.chunks.codecs import Filter
 from starling._blocks.chunks.grid import Piece
-from starling._blocks.chunks.stored_bytes import Extent
+from starling._blocks.chunks.stored_bytes import ChunkExtent
 
 Layout: TypeAlias = "Chunked | Contiguous"
 
@@ -30,9 +30,9 @@ class Chunked(NamedTuple):
     fill_value: np.generic | None
     """`None` if the file does not define what a missing chunk has."""
 
-    def extent_of(self, piece: Piece) -> Extent:
+    def extent_of(self, piece: Piece) -> ChunkExtent:
         start, size, _ = self.entries.item(piece.position)
-        return Extent(piece, start, size)
+        return ChunkExtent(piece, start, size)
 
     def filters_of(self, piece: Piece) -> tuple[Filter, ...]:
         _, _, skipped = self.entries.item(piece.position)
@@ -65,10 +65,10 @@ class Contiguous:
         self._slab_strides = list(map(operator.mul, strides, chunks))
         self.encoding = Encoding(chunks, dtype, pads_edges=False)
 
-    def extent_of(self, piece: Piece) -> Extent:
+    def extent_of(self, piece: Piece) -> ChunkExtent:
         start = self._start + sum(map(operator.mul, piece.position, self._slab_strides))
         rows = min(self._rows, self.shape[self._axis] - piece.position[self._axis] * self._rows)
-        return Extent(piece, start, rows * self._row_size)
+        return ChunkExtent(piece, start, rows * self._row_size)
 
     def filters_of(self, piece: Piece) -> tuple[Filter, ...]:
         return ()

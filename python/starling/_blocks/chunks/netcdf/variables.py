@@ -16,7 +16,7 @@ from starling._blocks.chunks.grid import Box, count_chunks
 from starling._blocks.chunks.netcdf import caches, classic, files, hdf5
 from starling._blocks.chunks.netcdf.files import OpenFile
 from starling._blocks.chunks.netcdf.layouts import Chunked, Layout
-from starling._blocks.chunks.stored_bytes import Extent, InFile, RemoteObject, read_extents
+from starling._blocks.chunks.stored_bytes import ChunkExtent, InFile, RemoteObject, read_extents
 from starling._blocks.decline import require
 from starling._blocks.engine import library
 from starling._blocks.positions import Part
@@ -155,7 +155,7 @@ def _caches_chunks(layout: Layout, box: Box) -> bool:
     return box.shares_chunks and bool(layout.encoding.filters) and fits
 
 
-def _decode_through_cache(file: OpenFile, layout: Layout, extents: list[Extent], assembly: Assembly) -> None:
+def _decode_through_cache(file: OpenFile, layout: Layout, extents: list[ChunkExtent], assembly: Assembly) -> None:
     cache = caches.decoded_chunks(file.owner)
     uncached = []
     for extent in extents:

@@ -13,7 +13,15 @@ from starling._blocks.chunks import first_blocks
 from starling._blocks.chunks.assembly import Assembly
 from starling._blocks.chunks.fetching import ByteRange, Fetcher, task_fetcher
 from starling._blocks.chunks.grid import Box, Piece
-from starling._blocks.chunks.stored_bytes import Bytes, Extent, InFile, InMemory, RemoteObject, Stored, read_extents
+from starling._blocks.chunks.stored_bytes import (
+    Bytes,
+    ChunkExtent,
+    InFile,
+    InMemory,
+    RemoteObject,
+    Stored,
+    read_extents,
+)
 from starling._blocks.chunks.zarr.arrays import ZarrArray
 from starling._blocks.decline import require
 from starling._blocks.positions import Part
@@ -161,7 +169,7 @@ class ZarrReader(ZarrArray):
         return zarr.Array(zarr.AsyncArray(self._array.metadata, path))
 
 
-def _read_shard(key: str, shard: Stored | RemoteObject, extents: list[Extent]) -> Iterator[_Chunk]:
+def _read_shard(key: str, shard: Stored | RemoteObject, extents: list[ChunkExtent]) -> Iterator[_Chunk]:
     for extent, stored in read_extents(shard, extents):
         yield _Chunk(key, extent.piece, stored)
 

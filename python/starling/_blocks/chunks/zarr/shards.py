@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 from starling._blocks.chunks import codecs
 from starling._blocks.chunks.fetching import ByteRange
 from starling._blocks.chunks.grid import Piece, count_chunks
-from starling._blocks.chunks.stored_bytes import DAMAGED, Bytes, Extent, InMemory, Stored
+from starling._blocks.chunks.stored_bytes import DAMAGED, Bytes, ChunkExtent, InMemory, Stored
 from starling._blocks.chunks.zarr.encodings import encoding_of_format_3
 from starling._blocks.decline import require
 
@@ -25,13 +25,13 @@ class ShardIndex(NamedTuple):
     entries: NDArray[np.uint64]
     """The last axis has the offset and the size."""
 
-    def extent_of(self, piece: Piece) -> Extent | None:
+    def extent_of(self, piece: Piece) -> ChunkExtent | None:
         """`None` if the shard lacks the chunk."""
         start, size = self.entries[tuple(map(operator.mod, piece.position, self.entries.shape))].tolist()
         if start == size == _MISSING:
             return None
         require(size and _MISSING not in (start, size), DAMAGED)
-        return Extent(piece, start, size)
+        return ChunkExtent(piece, start, size)
 
 
 class Sharding:

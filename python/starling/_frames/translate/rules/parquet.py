@@ -52,7 +52,7 @@ from starling._frames.translate.frame import Frame
 from starling._frames.translate.partitioning import range_number
 from starling._frames.translate.rules.parquet_tasks import scan_arrow_files, scan_by_tasks
 from starling._frames.translate.translator import READER_PREFIX, FileTable, Translator, rule
-from starling._sql.arrow_exchange import FILE_NUMBER_COLUMN, NumberedFiles
+from starling._sql.arrow_exchange import FILE_NUMBER_COLUMN, ParquetFiles
 
 _FILTERS: Final = {"==": "eq", "=": "eq", "!=": "ne", "<": "lt", "<=": "le", ">": "gt", ">=": "ge"}
 
@@ -199,7 +199,7 @@ def _scan_files(
     translate: Translator, origin: Expr, expr: Expr, buckets: Sequence[Sequence[int]], dataset: _Dataset
 ) -> Frame:
     options, meta = options_of(expr), expr._meta
-    source = NumberedFiles(dataset.paths, 0, dataset.file_columns, list(dataset.footers.schemas))
+    source = ParquetFiles(dataset.paths, 0, dataset.file_columns, list(dataset.footers.schemas))
     named = zip(labels_of(meta), dtypes_of(meta), strict=True)
     return translate.scan(
         origin,
