@@ -39,7 +39,8 @@ def adopt_installed_versions(manifest: Path) -> None:
     """Any other version of Python or of a package stops a run. `--resume-anyway` would override other checks too."""
     [(kind, key, body)], _ = records.decode(manifest.name, manifest.read_bytes())
     entries = json.loads(body) | {"python": platform.python_version(), "packages": {}}
-    record = records.encode(records.checksum_seed(manifest.name), records.RecordKind(kind), key, records.encode_json(entries))
+    seed = records.checksum_seed(manifest.name)
+    record = records.encode(seed, records.RecordKind(kind), key, records.encode_json(entries))
     manifest.write_bytes(manifest.read_bytes()[: len(records.header())] + record)
 
 
