@@ -26,7 +26,7 @@ from resumed_runs import count_call
 from starling import Client, LocalCluster, ResumeError
 from starling._resume.effects.table_copies import TableCopies
 from starling._resume.journal import contents, records
-from starling._resume.journal.folder import LocalFolder, open_folder
+from starling._resume.journal.folder import Folder, LocalFolder, open_folder
 from starling._resume.journal.writer import Destination, Writer
 from starling._resume.observing import stamps
 
@@ -570,14 +570,31 @@ def test_a_folder_of_a_group_without_other_users_is_accepted(tmp_path: Path, mon
         LocalFolder(str(tmp_path)).create()
 
 
+def begin_job(location: Path | str) -> Folder:
+    """Returns the folder of a job whose first run has written only its manifest."""
+    folder = open_folder(location)
+    manifest = records.encode(records.checksum_seed("1.manifest"), records.RecordKind.MANIFEST, records.NO_KEY, b"{}")
+    folder.write("1.manifest", records.header() + manifest)
+    return folder
+
+
+@pytest.mark.parametrize("is_local", [True, False])
+def test_records_are_read_in_their_order_across_segments(tmp_path: Path, is_local: bool) -> None:
+    folder = begin_job(tmp_path if is_local else f"memory:/{tmp_path}")
+    writer = Writer(Destination(folder.location, 1, None), pytest.fail)
+    for number in range(50):
+        writer.append(records.RecordKind.NOTE, records.NO_KEY, b"%d" % number)
+        writer.end_segment()
+    saved = contents.read_job(folder)
+    assert (saved.first_notes[records.NO_KEY], saved.notes[records.NO_KEY]) == (b"0", b"49")
+
+
 @pytest.mark.parametrize("is_local", [True, False])
 def test_records_outlast_an_outage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_local: bool) -> None:
     def fail(*_: Any, **__: Any) -> None:
         raise OSError(5, "unavailable")
 
-    folder, failures = open_folder(tmp_path if is_local else f"memory:/{tmp_path}"), []
-    manifest = records.encode(records.checksum_seed("1.manifest"), records.RecordKind.MANIFEST, records.NO_KEY, b"{}")
-    folder.write("1.manifest", records.header() + manifest)
+    folder, failures = begin_job(tmp_path if is_local else f"memory:/{tmp_path}"), []
     writer = Writer(Destination(folder.location, 1, None), failures.append)
     for number in range(3):
         with monkeypatch.context() as patch:

@@ -115,7 +115,7 @@ def job_folders(root: Folder) -> list[Folder]:
 
 
 class _JobFile(NamedTuple):
-    """A file in a job's folder. Sorting puts the files of earlier runs first."""
+    """A file in a job's folder. Sorting puts earlier runs first, and the segments of each writer in their order."""
 
     run: int
     name: str
@@ -163,7 +163,7 @@ class Follower:
     def read(self) -> tuple[list[FileRecord], list[Execution]]:
         """Returns the new file records, and the executions with changes that have ended since the last call."""
         ended = []
-        for name, size in self._folder.sizes().items():
+        for name, size in sorted(self._folder.sizes().items()):
             if name.startswith(f"{self._run}-") and name.endswith(".index"):
                 ended += self._read_new_records(name, size)
         file_records = self._contents.file_records

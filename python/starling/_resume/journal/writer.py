@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import itertools
 import json
 import os
 import threading
@@ -54,8 +55,8 @@ class Destination(NamedTuple):
 class _Segment:
     """An index file and a data file, with the bytes that have yet to be written to them."""
 
-    def __init__(self, run: int) -> None:
-        stem = f"{run}-{os.urandom(8).hex()}"
+    def __init__(self, run: int, number: int) -> None:
+        stem = f"{run}-{number:016x}"
         self.index_name = f"{stem}.index"
         self.data_name = f"{stem}.data"
         self.checksum_seed = records.checksum_seed(self.index_name)
@@ -68,6 +69,11 @@ class _Segment:
         """Where the next value belongs in the data file."""
         self.descriptors: dict[str, int] = {}
         """The open files, by name."""
+
+
+def _draw_first_segment_number() -> int:
+    """Returns 63 random bits, so that no two writers meet, and the following numbers still have 16 hex digits."""
+    return int.from_bytes(os.urandom(8), "big") >> 1
 
 
 class Writer:
@@ -86,6 +92,8 @@ class Writer:
         """Guards the buffers. `sync` waits for the disk or the store without it, unless its caller holds it."""
         self._sync_lock = threading.RLock()
         """Held throughout a sync, and taken before `_lock`."""
+        self._segment_numbers = itertools.count(_draw_first_segment_number())
+        """Readers sort segments by name, so these keep the order of records. An object store has one for each sync."""
         self._segment: _Segment | None = None
         self._unsent: list[_Segment] = []
         """The closed segments that wait for their upload to an object store."""
@@ -210,7 +218,7 @@ class Writer:
 
     def _get_segment_for_writing(self) -> _Segment:
         if self._segment is None:
-            self._segment = _Segment(self._destination.run)
+            self._segment = _Segment(self._destination.run, next(self._segment_numbers))
         self._needs_sync = True
         return self._segment
 
