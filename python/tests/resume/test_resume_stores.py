@@ -175,7 +175,13 @@ def test_a_half_finished_dataset_continues(runs: Runs, store: Store, options: di
         save(dataset(np.ones(20)).rename(v="old"), store)
     runs.crash(program, 1)
     runs.crash(program, 2)
-    assert (runs.run(program, finish=True), runs.summary.reasons) == (1, {})
+    # Tasks that wait for S3 overlap. A crash stops the others after their current call, and a delayed write is not the
+    # last call of its task. So such a task may run again although its chunk is written.
+    may_repeat_writes = store.options is not None and not options.get("compute", True)
+    calls = runs.run(program)
+    assert calls == 1 or may_repeat_writes
+    assert runs.summary.reasons == {}
+    assert runs.run(program, finish=True) == 0
     assert values_in(store) == list(range(1, 9))
     assert not any(name.startswith("old") for name in store.files("out"))
 
@@ -214,6 +220,20 @@ def test_a_half_done_append_keeps_a_value_that_somebody_else_has_corrected(runs:
     save(dataset(np.arange(4.0)), store, encoding={"v": {"chunks": (2,)}})
     runs.crash(program, 1)
     open_array(store, "out/v", "r+")[4:] = 9
+    with pytest.raises(ResumeError, match="something else has changed it since"):
+        runs.run(program)
+    assert values_in(store) == [0, 1, 2, 3, 9, 9, 9, 9]
+
+
+def test_a_half_done_append_keeps_a_correction_whose_time_is_before_the_job(runs: Runs, tmp_path: Path) -> None:
+    def program() -> None:
+        save(dataset(costly(runs, 4, 8), 4), store, append_dim="t")
+
+    save(dataset(np.arange(4.0)), store := Store(str(tmp_path / "data")), encoding={"v": {"chunks": (2,)}})
+    runs.crash(program, 1)
+    open_array(store, "out/v", "r+")[4:] = 9
+    for chunk in ("2", "3"):
+        os.utime(store / f"out/v/c/{chunk}", (1e9, 1e9))
     with pytest.raises(ResumeError, match="something else has changed it since"):
         runs.run(program)
     assert values_in(store) == [0, 1, 2, 3, 9, 9, 9, 9]
@@ -489,7 +509,7 @@ def test_only_the_tasks_of_changed_chunks_run_again(runs: Runs, store: Store, re
 
 def test_rows_are_appended_once_with_a_journal_in_s3(s3_project: Project) -> None:
     s3_project.kill("append(item); halt(item)")
-    s3_project.resume()
+    assert "resumed 3 of 5 tasks" in s3_project.resume()
     assert (s3_project / "rows").read_text() == ALL_ROWS
 
 

@@ -79,7 +79,11 @@ class Ownership:
 
     def has_written(self, file: Location) -> bool:
         """True if the job has begun or finished any version of the file."""
-        return file.url in self._stamps or bool(self._interrupted.get(file.url))
+        return self.has_finished_any_version(file) or bool(self._interrupted.get(file.url))
+
+    def has_finished_any_version(self, file: Location) -> bool:
+        """True if the job has recorded a stamp of the file, whether or not that is the present one."""
+        return file.url in self._stamps
 
     def has_finished(self, file: Location, stamp: Stamp) -> bool:
         """True if the file has a stamp that the job has recorded."""

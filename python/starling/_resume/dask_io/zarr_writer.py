@@ -428,9 +428,9 @@ def _check_appended_files(context: WriterContext, target: JournaledTarget, varia
         is_affected = zarr_layout.is_metadata(name) or name in target.earlier_files or ownership.has_written(file)
         if not is_affected or ownership.owns(file, stamp):
             continue
-        # The append may begin in a chunk that is older than the job.
-        modified = file.modification_time() or 0
-        if modified > job_started:
+        # The append may begin in a chunk that is older than the job. The time decides only for a file that the job has
+        # not replaced, since a store has its own clock, and S3 rounds its times down to seconds.
+        if ownership.has_finished_any_version(file) or (file.modification_time() or 0) > job_started:
             changed.append(file.url)
     if changed and not context.job.options.resume_anyway:
         raise repeated_effects(changed, OTHER_WRITER)
