@@ -10,6 +10,7 @@ import os
 import shlex
 import socket
 import subprocess
+import time
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -230,10 +231,11 @@ def test_a_half_done_append_keeps_a_correction_whose_time_is_before_the_job(runs
         save(dataset(costly(runs, 4, 8), 4), store, append_dim="t")
 
     save(dataset(np.arange(4.0)), store := Store(str(tmp_path / "data")), encoding={"v": {"chunks": (2,)}})
+    before_the_job = time.time() - 5
     runs.crash(program, 1)
     open_array(store, "out/v", "r+")[4:] = 9
     for chunk in ("2", "3"):
-        os.utime(store / f"out/v/c/{chunk}", (1e9, 1e9))
+        os.utime(store / f"out/v/c/{chunk}", (before_the_job, before_the_job))
     with pytest.raises(ResumeError, match="something else has changed it since"):
         runs.run(program)
     assert values_in(store) == [0, 1, 2, 3, 9, 9, 9, 9]

@@ -29,6 +29,7 @@ from starling._resume.dask_io.targets import JournaledTarget, WriteCall, WriteMo
 from starling._resume.dask_io.write_log import PARTIAL_SUFFIX
 from starling._resume.dask_io.writer_context import WriterContext
 from starling._resume.effects.rollback import OTHER_WRITER
+from starling._resume.journal.runs import CLOCK_SKEW_SECONDS
 from starling._resume.summary import START_OVER, enumerate_files, repeated_effects
 from starling.errors import ResumeError
 
@@ -428,9 +429,11 @@ def _check_appended_files(context: WriterContext, target: JournaledTarget, varia
         is_affected = zarr_layout.is_metadata(name) or name in target.earlier_files or ownership.has_written(file)
         if not is_affected or ownership.owns(file, stamp):
             continue
-        # The append may begin in a chunk that is older than the job. The time decides only for a file that the job has
-        # not replaced, since a store has its own clock, and S3 rounds its times down to seconds.
-        if ownership.has_finished_any_version(file) or (file.modification_time() or 0) > job_started:
+        # The append may begin in a chunk that is older than the job. If the job has recorded a version of its own, the
+        # file must be clearly older, since a store has its own clock, and S3 rounds its times down to seconds.
+        margin = CLOCK_SKEW_SECONDS if ownership.has_finished_any_version(file) else 0
+        modified = file.modification_time() or 0
+        if modified > job_started - margin:
             changed.append(file.url)
     if changed and not context.job.options.resume_anyway:
         raise repeated_effects(changed, OTHER_WRITER)
