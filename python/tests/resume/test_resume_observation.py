@@ -7,6 +7,7 @@ import dataclasses
 import functools
 import inspect
 import json
+import multiprocessing
 import os
 import signal
 import sqlite3
@@ -26,6 +27,7 @@ from resumed_runs import count_call
 from starling import Client, LocalCluster, ResumeError
 from starling._resume.effects.table_copies import TableCopies
 from starling._resume.journal import contents, records
+from starling._resume.journal.executions import Change, Execution, FileOperation
 from starling._resume.journal.folder import Folder, LocalFolder, open_folder
 from starling._resume.journal.writer import Destination, Writer
 from starling._resume.observing import stamps
@@ -587,6 +589,41 @@ def test_records_are_read_in_their_order_across_segments(tmp_path: Path, is_loca
         writer.end_segment()
     saved = contents.read_job(folder)
     assert (saved.first_notes[records.NO_KEY], saved.notes[records.NO_KEY]) == (b"0", b"49")
+
+
+def test_an_execution_is_whole_although_its_end_is_in_an_earlier_segment(tmp_path: Path) -> None:
+    folder, execution_id = begin_job(tmp_path), b"e" * 16
+    change = Change(FileOperation.APPEND, str(tmp_path / "rows"), stamps.MISSING, time.time(), b"row", 0)
+    receipt = records.RECEIPT.pack(b"t" * 16, 1)
+    segments = {
+        f"1-{'0' * 16}.index": (records.RecordKind.EXECUTION, Execution(change_count=1).encode(receipt)),
+        f"1-{'f' * 16}.index": (records.RecordKind.CHANGE, change.encode()),
+    }
+    for name, (kind, body) in segments.items():
+        folder.write(name, records.header() + records.encode(records.checksum_seed(name), kind, execution_id, body))
+    execution = contents.read_job(folder).executions[execution_id]
+    assert (execution.is_reusable, execution.changes) == (True, [change])
+
+
+@pytest.mark.parametrize("has_open_segment", [True, False])
+@pytest.mark.filterwarnings("ignore:.*fork")
+def test_forked_children_write_segments_of_their_own(tmp_path: Path, has_open_segment: bool) -> None:
+    def write_note(key: bytes) -> None:
+        writer.append(records.RecordKind.NOTE, key * 16, b"note")
+        writer.flush()
+
+    folder = begin_job(tmp_path)
+    writer = Writer(Destination(folder.location, 1, None), pytest.fail)
+    write_note(b"a")
+    if not has_open_segment:
+        writer.end_segment()
+    for key in (b"b", b"c"):
+        child = multiprocessing.get_context("fork").Process(target=write_note, args=(key,))
+        child.start()
+        child.join()
+    write_note(b"d")
+    writer.end_segment()
+    assert sorted(key[:1] for key in contents.read_job(folder).notes) == [b"a", b"b", b"c", b"d"]
 
 
 @pytest.mark.parametrize("is_local", [True, False])

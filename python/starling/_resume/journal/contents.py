@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import itertools
 import json
 import os
 import struct
@@ -145,7 +146,8 @@ def read_job(folder: Folder, script: str | None = None) -> Contents:
     reader.read_files(manifests)
     # The records of a run count only if its manifest is intact, since their environment is unknown otherwise.
     indexes = sorted(file for file in files if file.suffix == "index" and file.run in contents.runs)
-    reader.read_files(indexes)
+    for _, indexes_of_run in itertools.groupby(indexes, lambda file: file.run):
+        reader.read_files(list(indexes_of_run))
     return contents
 
 
@@ -191,6 +193,14 @@ class Follower:
         return ended
 
 
+class _ExecutionEnd(NamedTuple):
+    """A record of the kind `EXECUTION` that has yet to be decoded."""
+
+    file: _JobFile
+    execution_id: bytes
+    body: bytes
+
+
 class _RecordReader:
     """Decodes records into a `Contents`."""
 
@@ -201,14 +211,22 @@ class _RecordReader:
         self._journal_location = folder.location.rpartition("/")[0]
         self._empty_executions: dict[bytes, Execution] = {}
         """The tasks that have touched nothing share one execution for each state of a process."""
+        self._ends: list[_ExecutionEnd] = []
 
     def read_files(self, files: Sequence[_JobFile]) -> None:
+        """Adds the records of these files. The ends of executions come last, since they count the other records.
+
+        Segments that were written before Starling 0.5 have random names, so an end may be in an earlier file.
+        """
         names = [file.name for file in files]
         for file, data in zip(files, self._folder.read_all(names), strict=True):
             if data is None:
                 self._add_unreadable_file(file)
             else:
                 self._add_file(file, data)
+        for end in self._ends:
+            self.add_record(end.file.run, end.file.name, RecordKind.EXECUTION, end.execution_id, end.body)
+        self._ends.clear()
 
     def _add_unreadable_file(self, file: _JobFile) -> None:
         if file.suffix == "manifest" and self._folder.has(file.name):
@@ -223,7 +241,10 @@ class _RecordReader:
         if data.startswith(records.header(records.UNOBSERVED_VERSION)):
             self._contents.has_unobserved_runs = True
         for kind, key, body in intact:
-            self.add_record(file.run, file.name, kind, key, body)
+            if kind == RecordKind.EXECUTION:
+                self._ends.append(_ExecutionEnd(file, key, body))
+            else:
+                self.add_record(file.run, file.name, kind, key, body)
         if is_damaged:
             self._note_damage(file)
         elif file.suffix == "manifest" and not intact:

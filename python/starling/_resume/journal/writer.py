@@ -9,6 +9,7 @@ import json
 import os
 import threading
 import time
+import weakref
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
@@ -88,6 +89,20 @@ class Writer:
         self._on_failure = on_failure
         self._folder = open_folder(destination.location)
         self.is_local = isinstance(self._folder, LocalFolder)
+        self._allowance_bytes = 0
+        """With a limit: how much may be written, until `_allowance_deadline`, without measuring the journal again."""
+        self._allowance_deadline = 0.0
+        self._outage_began: float | None = None
+        self._has_reported_outage = False
+        self._is_full = False
+        """True once the journal has reached its limit."""
+        self.has_stopped = False
+        """True after a permanent failure."""
+        self._begin_in_this_process()
+        _writers.add(self)
+
+    def _begin_in_this_process(self) -> None:
+        """Sets what a forked child must not share with its parent, whose segments it would otherwise overwrite."""
         self._lock = threading.RLock()
         """Guards the buffers. `sync` waits for the disk or the store without it, unless its caller holds it."""
         self._sync_lock = threading.RLock()
@@ -101,15 +116,6 @@ class Writer:
         """The receipts that are not in a record yet. All belong to the process state `_receipts_state`."""
         self._receipts_state = records.NO_KEY
         self._needs_sync = False
-        self._allowance_bytes = 0
-        """With a limit: how much may be written, until `_allowance_deadline`, without measuring the journal again."""
-        self._allowance_deadline = 0.0
-        self._outage_began: float | None = None
-        self._has_reported_outage = False
-        self._is_full = False
-        """True once the journal has reached its limit."""
-        self.has_stopped = False
-        """True after a permanent failure."""
 
     def append(self, kind: RecordKind, key: bytes, body: bytes) -> None:
         """Buffers a record."""
@@ -332,3 +338,14 @@ class Writer:
         if isinstance(reason, OSError):
             reason = reason.strerror or str(reason)
         self._on_failure(reason)
+
+
+_writers: Final[weakref.WeakSet[Writer]] = weakref.WeakSet()
+
+
+def _reset_after_fork() -> None:
+    for writer in _writers:
+        writer._begin_in_this_process()
+
+
+os.register_at_fork(after_in_child=_reset_after_fork)
