@@ -39,8 +39,11 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @contextlib.contextmanager
-def few_file_calls(processes: list[int], log: Path) -> Iterator[None]:
-    """Asserts that these processes open or look up only a sample of the Parquet files."""
+def few_file_calls(processes: list[int], log: Path, compares_sizes: bool = False) -> Iterator[None]:
+    """Asserts that these processes open or look up only a sample of the Parquet files.
+
+    With `compares_sizes`, each process may also look up every file once, to find copies that differ between machines.
+    """
     command = ["strace", "-f", "-e", "trace=%file", "-o", str(log), *(f"-p{it}" for it in processes)]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as tracer:
         assert all("attached" in tracer.stderr.readline() for _ in processes)
@@ -50,7 +53,10 @@ def few_file_calls(processes: list[int], log: Path) -> Iterator[None]:
         finally:
             tracer.send_signal(signal.SIGINT)
             tracer.communicate()
-    files = set(re.findall(r"part\.\d+\.parquet", log.read_text()))
+    calls = re.findall(r"(\w+)\(.*(part\.\d+\.parquet)", log.read_text())
+    lookups = collections.Counter(file for call, file in calls if "stat" in call)
+    free_lookups = len(processes) if compares_sizes else 0
+    files = {file for call, file in calls if "stat" not in call or lookups[file] > free_lookups}
     print(f"\n{time.perf_counter() - start:.1f} s; the client has touched {len(files)} of {FILES} files")
     assert 0 < len(files) < 600 + FILES / 200
 
@@ -71,7 +77,7 @@ def test_dask(remote: tuple[Client, int], folder: Path, tmp_path: Path) -> None:
     print(f"\nDask's own listing takes {time.perf_counter() - start:.1f} s")
     with (
         dask.config.set({"scheduler": client, "starling.native": "require"}),
-        few_file_calls([os.getpid(), process], tmp_path / "calls"),
+        few_file_calls([os.getpid(), process], tmp_path / "calls", compares_sizes=True),
     ):
         assert rows.n.sum().compute() == 3 * (FILES - 1)
 
