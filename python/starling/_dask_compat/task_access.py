@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from starling._dask_compat import block_functions
 from starling._dask_compat.flat_tasks import flatten_with_keys
-from starling._dask_compat.known_functions import Access, ReaderSource, record_of
+from starling._dask_compat.known_functions import Access, ReaderSource, record_of, unwrap_creation
 from starling._dask_compat.lazy_tasks import BatchTask, ChainTask, LayerTask
 from starling._dask_compat.sources import Repeat, class_name, repeat_for
 from starling._protocol import serialization
@@ -67,6 +67,7 @@ class AccessFinder:
         return entry[0]
 
     def _examine(self, value: Any) -> Access:
+        value = unwrap_creation(value)
         kind = type(value)
         if kind is dict:
             return self._of_values(value.values())

@@ -11,6 +11,7 @@ from typing import Any, Final
 from toolz import curry  # type: ignore[import-untyped]
 
 from starling._dask_compat.flat_tasks import Operand, OperandKind, Pattern
+from starling._dask_compat.known_functions import unwrap_creation
 from starling._protocol import call_format, function_pickles, fused_steps, serialization
 from starling._protocol.call_format import PickledFunction
 from starling._protocol.fused_steps import CallList
@@ -84,6 +85,8 @@ def _is_immutable(value: Any) -> bool:
             return True
     if not callable(value) or serialization.has_modules_by_value():
         return False
+    if (creation := unwrap_creation(value)) is not value:
+        return _is_immutable(creation)
     try:
         return _is_pickled_by_name(value) or (kind is types.FunctionType and function_pickles.dumps(value)[1])
     except TypeError:

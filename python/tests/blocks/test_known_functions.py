@@ -8,10 +8,12 @@ import sys
 import numpy as np
 import pytest
 from block_runs import assert_rule_is_checked, call, load_kernels, needs_libraries, outcomes, records_with_rules
-from dask.array import core, reductions
+from dask.array import core, reductions, wrap
 
+from starling._blocks.graph.preserved_inputs import call_preserves_inputs
 from starling._dask_compat.known_functions import Access, record_of, registry
 from starling._dask_compat.releases import version_of
+from starling._dask_compat.task_access import AccessFinder
 from starling.errors import NativeWarning
 
 pytestmark = pytest.mark.linux_only
@@ -77,3 +79,19 @@ for record in registry.all_records():
         assert all(module.startswith(registry.ARRAY_MODULES) for module in record.modules or [""]), record.name
 """
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+@pytest.mark.parametrize("like", [np.ones_like, np.zeros_like, np.full_like, np.empty_like])
+def test_the_creation_of_constant_blocks_is_known(like):
+    create = functools.partial(wrap.broadcast_trick(like), dtype="f8")
+    assert AccessFinder().of_value(create) is Access.NONE
+    assert call_preserves_inputs(create, 1, [], [])
+
+
+def test_the_creation_of_blocks_by_a_users_function_is_unknown():
+    def read_like(meta, shape):
+        return np.fromfile("constant.bin").reshape(shape)
+
+    create = wrap.broadcast_trick(read_like)
+    assert AccessFinder().of_value(create) is Access.UNKNOWN
+    assert not call_preserves_inputs(create, 1, [], [])

@@ -30,7 +30,7 @@ from starling._dask_compat.known_functions.registry import (
     register,
     register_with_numpy,
 )
-from starling._dask_compat.known_functions.wrappers import unwrap
+from starling._dask_compat.known_functions.wrappers import unwrap, unwrap_creation
 
 __all__ = [
     "UFUNC",
@@ -56,4 +56,5 @@ __all__ = [
     "register",
     "register_with_numpy",
     "unwrap",
+    "unwrap_creation",
 ]

@@ -1,6 +1,7 @@
 """Sees through the wrappers that libraries put around known functions.
 
-No module has these wrappers under their names, so they are pickled by value, and only their code identifies them.
+Most are closures. No module has those under their names, so they are pickled by value, and only their code identifies
+them.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 _MISSING: Final = "xarray.core.missing"
+_CREATION: Final = "dask.array.wrap"
 
 
 def unwrap(function: Any) -> Any:
@@ -23,7 +25,23 @@ def unwrap(function: Any) -> Any:
         return function if find_inner is None else find_inner(function)
     if kind.__name__ == "vectorize" and kind.__module__ == "numpy":
         return _unwrap_vectorized(function)
+    if kind.__name__ == "_BroadcastTrick":
+        return unwrap_creation(function)
     return function
+
+
+def unwrap_creation(function: Any) -> Any:
+    """From Dask 2027.1 on, a `_BroadcastTrick` creates the blocks of `ones`, `zeros`, `full` and `empty`.
+
+    Returns the partial function that such an object stands for, and any other value as it is.
+    """
+    kind = type(function)
+    if kind.__name__ != "_BroadcastTrick" or kind.__module__ != _CREATION:
+        return function
+    create_block = getattr(sys.modules.get(_CREATION), "_broadcast_trick_inner", None)
+    if create_block is None or not hasattr(function, "func"):
+        return function
+    return functools.partial(create_block, function.func)
 
 
 def _closure_of(function: types.FunctionType) -> dict[str, Any]:
