@@ -15,6 +15,7 @@ import numpy as np
 import pandas as pd
 
 from starling._dask_compat.expressions import InternalsChanged, import_private, is_missing
+from starling._dask_compat.releases import version_of
 from starling._protocol.portable_functions import PortableFunction
 
 ArrowDatasetEngine: Final = import_private("dask.dataframe.io.parquet.arrow", "ArrowDatasetEngine")
@@ -138,6 +139,18 @@ def csv_read_of(function: Any, calls: Iterable[tuple[Any, ...]]) -> CsvRead:
 def csv_task_function(read: CsvRead, reader: Callable[..., pd.DataFrame]) -> Callable[..., pd.DataFrame]:
     """:attr:`CsvRead.function` with a replacement for `pandas.read_csv`."""
     return functools.partial(read.function, reader=reader)
+
+
+def csv_passes_usecols(read: CsvRead) -> bool:
+    """True if :attr:`CsvRead.function` gives its `columns` to pandas as `usecols`, and so parses no others."""
+    has_default_options = read.options in ({}, {"header": "infer"}) and read.path_column is None
+    return has_default_options and version_of("dask") >= (2027, 1)
+
+
+def csv_without_usecols(read: CsvRead) -> CsvRead:
+    """The same read, whose function parses all columns and selects afterwards. Any further option has that effect."""
+    options = read.options | {"usecols": None}
+    return read._replace(options=options, function=functools.partial(read.function, kwargs=options))
 
 
 def csv_na_strings() -> list[str]:

@@ -181,12 +181,34 @@ def test_tasks_write_numbers_among_text(tmp_path):
     [(",x,2\n", ValueError, "Mismatched dtypes"), ("1,x,2\n1,x,y,2\n", pd.errors.ParserError, "Expected 3 fields")],
 )
 def test_a_bad_block_raises_the_error_of_dask(tmp_path, tail, error, message):
+    """With any option, all releases of Dask parse all columns."""
     with pytest.raises(error, match=message):
-        dd.read_csv(write(tmp_path, PLAIN + tail), blocksize=150).a.sum().compute()
+        dd.read_csv(write(tmp_path, PLAIN + tail), blocksize=150, sep=",").a.sum().compute()
+
+
+@pytest.mark.parametrize("tail", [",x,2\n", "1,x,2\n7,x,y,2\n"])
+def test_a_bad_block_without_options_has_the_outcome_of_dask(tmp_path, tail):
+    """Whether Dask accepts a row with too many fields depends on its release."""
+    total = dd.read_csv(write(tmp_path, PLAIN + tail), blocksize=150).a.sum()
+
+    def outcome(**options):
+        try:
+            return total.compute(**options)
+        except ValueError as error:
+            return type(error)
+
+    assert outcome() == outcome(scheduler="sync")
+
+
+@pytest.mark.parametrize("options", [{}, {"sep": ","}, {"enforce": True}])
+def test_tasks_count_the_rows_of_a_file_that_the_engine_cannot_parse(tmp_path, options):
+    path = tmp_path / "rows.csv.bz2"
+    path.write_bytes(bz2.compress(PLAIN.encode()))
+    assert len(dd.read_csv(path, blocksize=None, **options)) == 30
 
 
 def test_tasks_skip_other_columns_only_while_the_engine_is_on(tmp_path):
-    doubled = dd.read_csv(write(tmp_path, PLAIN + "1,x,bad\n")).a.map_partitions(lambda part: part * 2)
+    doubled = dd.read_csv(write(tmp_path, PLAIN + "1,x,bad\n"), sep=",").a.map_partitions(lambda part: part * 2)
     with dask.config.set({"starling.native": "on", "starling.native-min-size": 0}):
         assert doubled.persist().compute().tolist() == [2] * 31
     for settings in ({"starling.native": "off"}, {"starling.native": "on"}, {"scheduler": "sync"}):

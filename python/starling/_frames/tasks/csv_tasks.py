@@ -1,4 +1,6 @@
-"""Makes Dask's tasks for `read_csv` convert only the columns that a computation needs. Dask converts all of them.
+"""Makes Dask's tasks for `read_csv` convert only the columns that a computation needs.
+
+Dask converts all of them, except that from 2027.1 on it skips the others if `read_csv` has no options.
 
 The tasks remain Dask's function and pandas' parser, so every option, file system and irregular row has its usual
 effect. Only the values of the other columns are no longer checked.
@@ -16,7 +18,14 @@ import pyarrow as pa
 from fsspec.implementations.local import LocalFileSystem
 
 from starling._dask_compat.expressions import InternalsChanged, Task
-from starling._dask_compat.frames import CsvRead, csv_read_of, csv_task_function, is_csv_function
+from starling._dask_compat.frames import (
+    CsvRead,
+    csv_passes_usecols,
+    csv_read_of,
+    csv_task_function,
+    csv_without_usecols,
+    is_csv_function,
+)
 from starling._dask_compat.fused_tasks import replace_steps, with_call
 from starling._dask_compat.graphs import Graph, GraphNode, Lowered
 from starling._dask_compat.nested_calls import find_calls, replace_calls
@@ -140,6 +149,12 @@ def block_reader(read: CsvRead, columns: Collection[Hashable]) -> Callable[..., 
 
     If there is nothing to gain, the result is `read.function` itself.
     """
+    if csv_passes_usecols(read):
+        if columns:
+            return read.function
+        # A count needs no column, but for an empty `usecols` pandas returns no rows.
+        read = csv_without_usecols(read)
+
     # Dask adds the column of `include_path_column` after parsing.
     labels = list(read.sample.columns.drop(read.path_column or []))
     needed = set(columns)
