@@ -239,6 +239,23 @@ def test_missing_keys_of_ordered_partitions_are_where_dask_leaves_them():
         assert list(found) == list(lazy.compute())
 
 
+def test_a_reduction_with_an_invalid_split_every_raises_the_error_of_dask(tables):
+    with mode("on"), pytest.raises(ValueError, match="split_every must be"):
+        tables["sales"].cost.sum(split_every=1).compute()
+
+
+def test_a_merge_may_have_more_partitions_than_it_asks_for(tables, tmp_path):
+    """Dask ignores `npartitions` once it has fused the files of one side to a single partition."""
+    with mode("off"):
+        dd.from_pandas(SALES, 2).to_parquet(tmp_path / "wide", write_index=False)
+    merged = tables["csv"].merge(dd.read_parquet(tmp_path / "wide")[["shop"]], npartitions=1)
+    assert merged.optimize().npartitions > 1
+    with mode("on"):
+        found = merged.shop.value_counts().compute()
+    with mode("off"):
+        assert strict_difference({"seen": found}, {"seen": merged.shop.value_counts().compute()}) is None
+
+
 def test_require_warns_if_only_tasks_give_the_order(tables):
     lazy = tables["sales"].sort_values("cost").reset_index(drop=True)
     with mode("require"), pytest.warns(RuntimeWarning, match="sample of a sort"):

@@ -260,7 +260,9 @@ def _distributed_layout(translate: Translator, expr: Expr, left: _JoinSide, righ
     npartitions = requested_partitions or max_partitions
     likely_shuffle = None if _predict_broadcast(expr, min_partitions, max_partitions) else Shuffle.JOIN
     if unknown := translate.unknown_layout(expr):
-        return _unsupported_join_layout(unknown, npartitions, likely_shuffle)
+        # This must be an upper bound. Dask ignores the request if its optimizer leaves one side a single partition.
+        partitions_max = max(npartitions, max_partitions)
+        return _unsupported_join_layout(unknown, partitions_max, likely_shuffle)
 
     lowering = operation_of(expr._lower())
     is_broadcast = lowering == "BroadcastJoin"

@@ -32,6 +32,7 @@ def reduce_to_row(translate: Translator, expr: Expr) -> Frame:
     options, frame, name = options_of(expr), translate.input(expr.frame), operation_of(expr).lower()
     is_supported = options.get("skipna", True) and options.get("axis", 0) == 0 and options.get("ddof", 1) in (0, 1)
     require(is_supported, "a reduction with skipna, axis or ddof")
+    require(_is_valid_split_every(options.get("split_every")), "this split_every")
     # Dask turns the root of this variance into a duration, which shows the rounding errors as nanoseconds.
     require(name != "var" or not any(map(_converts_times, walk([expr.frame]))), "the variance of times")
     if expr.frame.ndim == 1:
@@ -53,6 +54,11 @@ def reduce_to_row(translate: Translator, expr: Expr) -> Frame:
         is_nondeterministic=has_rounding_error(values),
         is_reduction=True,
     )
+
+
+def _is_valid_split_every(split_every: object) -> bool:
+    """The engine has no use for the option, but Dask raises an error for any other value."""
+    return split_every is None or split_every is False or (isinstance(split_every, int) and split_every >= 2)
 
 
 def _converts_times(expr: Expr) -> bool:
