@@ -10,7 +10,7 @@ from typing import Final
 Version = tuple[int, ...]
 
 DASK_OLDEST: Final = (2025, 1)
-NEWEST_TESTED: Final = {"dask": (2026, 11), "xarray": (2026, 12)}
+NEWEST_TESTED: Final = {"dask": (2027, 1), "xarray": (2026, 12)}
 """Later releases work as long as they have what Starling needs."""
 OLDEST_KNOWN: Final[dict[str, Version]] = {
     "aiohttp": (3, 9),
