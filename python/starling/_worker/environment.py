@@ -19,7 +19,7 @@ from starling._clusters.deploy import program as program_module
 from starling._clusters.deploy.program import MAIN_IN_TASKS, ClientProgram
 from starling._clusters.deploy.shared_imports import IMPORTS_VARIABLE, OPTIONAL_VARIABLE
 from starling._core import open_clients
-from starling._dask_compat import bag_maps, file_copies, held_files, patching, remote_netcdf
+from starling._dask_compat import bag_maps, csv_rows, file_copies, held_files, patching, remote_netcdf
 from starling._protocol import full_collections
 from starling._protocol.call_format import StandIn
 from starling._settings import nodes
@@ -43,6 +43,7 @@ def preparing() -> Iterator[None]:
     store_hooks.install()
     file_copies.is_worker = True
     file_copies.install()
+    patching.attach_all(csv_rows.WRAPPERS)
     bag_maps.install()
     full_collections.allow_deferring()
     request_hooks.install()

@@ -186,10 +186,11 @@ def test_a_bad_block_raises_the_error_of_dask(tmp_path, tail, error, message):
         dd.read_csv(write(tmp_path, PLAIN + tail), blocksize=150, sep=",").a.sum().compute()
 
 
-@pytest.mark.parametrize("tail", [",x,2\n", "1,x,2\n7,x,y,2\n"])
-def test_a_bad_block_without_options_has_the_outcome_of_dask(tmp_path, tail):
-    """Whether Dask accepts a row with too many fields depends on its release."""
-    total = dd.read_csv(write(tmp_path, PLAIN + tail), blocksize=150).a.sum()
+@pytest.mark.parametrize("tail", [",x,2\n", "1,x,2\n7,x,3,2\n"])
+@pytest.mark.parametrize("program", ["rows.a.sum()", "rows.query('a > 0').c.sum()", "rows[['a', 'c']].sum()['a']"])
+def test_a_bad_block_without_options_has_the_outcome_of_dask(tmp_path, tail, program):
+    """Whether Dask accepts a row with too many fields depends on its release, and on the columns that it selects."""
+    total = eval(program, {"rows": dd.read_csv(write(tmp_path, PLAIN + tail), blocksize=150)})
 
     def outcome(**options):
         try:
@@ -197,7 +198,24 @@ def test_a_bad_block_without_options_has_the_outcome_of_dask(tmp_path, tail):
         except ValueError as error:
             return type(error)
 
-    assert outcome() == outcome(scheduler="sync")
+    with dask.config.set({"starling.native": "on", "starling.native-min-size": 0}), warnings.catch_warnings():
+        warnings.simplefilter("ignore", starling.NativeWarning)
+        assert outcome() == outcome(scheduler="sync")
+
+
+@pytest.mark.parametrize("mode", ["off", "on"])
+@pytest.mark.parametrize("text", [PLAIN, "a,b,c\n" + "1,2,3,\n" * 30], ids=["plain", "with labels"])
+def test_python_tasks_keep_the_rows_if_they_need_no_column(tmp_path, mode, text):
+    rows = dd.read_csv(write(tmp_path, text), blocksize=100)
+    with dask.config.set({"starling.native": mode}):
+        assert rows.assign(one=1).one.sum().compute() == 30
+        assert dask.delayed(len)(rows.assign(one=1).one).compute() == 30
+
+
+def test_tasks_on_threads_keep_the_rows_if_they_need_no_column(tmp_path):
+    ones = dd.read_csv(write(tmp_path, PLAIN)).assign(one=1).one
+    with starling.Client(processes=False, set_as_default=False) as threads:
+        assert threads.compute(dask.delayed(len)(ones)).result() == 30
 
 
 @pytest.mark.parametrize("options", [{}, {"sep": ","}, {"enforce": True}])

@@ -157,6 +157,14 @@ ROWS: Final[dict[str, Patch]] = {
     "block_size_check": _file_copies(_READ_BYTES, _CHECKS_SIZE, "lazy_file, off, bs, delimiter")._replace(
         in_place=True
     ),
+    "csv_without_columns": Patch(
+        "dask.dataframe.io.csv:pandas_read_text",
+        "keeps the rows of CSV if a task needs none of its columns",
+        "as on Dask, a computation that needs no column of a `read_csv` may see no rows",
+        "reader, b, header, kwargs, dtypes",
+        since=(2027, 1),
+        caller="dask.dataframe.io.csv:_read_csv",
+    ),
     "avro_size_check": _file_copies("dask.bag.avro:read_chunk", _CHECKS_SIZE, "fobj, ..."),
     "parquet_sizes": _file_copies(f"{_PARQUET_READS}:ReadParquetFSSpec._plan", _NOTES_SIZE, None)._replace(
         uses=(f"{_PARQUET_READS}:ReadParquetFSSpec._dataset_info",)

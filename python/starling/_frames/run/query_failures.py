@@ -92,7 +92,7 @@ def _raise_if_dask_cannot_read(client: Client, plan: Plan, failure: ClassifiedFa
     if failure.block is None:
         return
     for table in plan.translator.tables.values():
-        if isinstance(table, CsvTable) and table.expr._name == failure.source:
+        if isinstance(table, CsvTable) and table.expr._name == failure.source and table.has_known_dask_call():
             key = f"read-{uuid.uuid4().hex}"
             graph = {key: Task(key, *table.dask_call(failure.block))}
             # The future has no variable, since the traceback of the `ReadError` would keep it alive.

@@ -115,7 +115,7 @@ def _narrow_calls(calls: list[Task]) -> list[Task] | None:
     try:
         read = csv_read_of(calls[0].func, (call.args for call in calls))
         columns = calls[0].kwargs.get("columns")
-        if type(columns) is not list or find_signature_change("FromMapProjectable"):
+        if type(columns) is not list or find_signature_change("FromMapProjectable") or csv_passes_usecols(read):
             return None
         function = block_reader(read, columns)
         if function is not read.function and csv_bytes(read) >= read_settings().nbytes_min:
@@ -150,9 +150,7 @@ def block_reader(read: CsvRead, columns: Collection[Hashable]) -> Callable[..., 
     If there is nothing to gain, the result is `read.function` itself.
     """
     if csv_passes_usecols(read):
-        if columns:
-            return read.function
-        # A count needs no column, but for an empty `usecols` pandas returns no rows.
+        # With `usecols`, pandas accepts rows with too many fields. Dask's tasks may need all columns, and refuse them.
         read = csv_without_usecols(read)
 
     # Dask adds the column of `include_path_column` after parsing.

@@ -11,7 +11,7 @@ from typing import Any
 import pandas as pd
 from pandas.api.types import is_object_dtype
 
-from starling._dask_compat.frames import CsvRead, csv_read
+from starling._dask_compat.frames import CsvRead, csv_passes_usecols, csv_read
 from starling._frames.convert import Field, frame_to_arrow
 from starling._frames.decline import (
     Code,
@@ -41,6 +41,10 @@ class ObjectStrings(UnsupportedColumn):
 
 
 class CsvTable(TaskSource):
+    def has_known_dask_call(self) -> bool:
+        """False if Dask's task parses only the columns that its optimizer has selected, which are unknown here."""
+        return not csv_passes_usecols(require_csv(self.expr))
+
     def dask_call(self, block: int) -> tuple[Any, ...]:
         """The function and the arguments of Dask's own task for a block."""
         read = require_csv(self.expr)
