@@ -32,13 +32,11 @@ mod report;
 mod scans;
 #[cfg(feature = "queries")]
 mod slt;
-mod taskbench;
 mod tasks;
 #[cfg(feature = "queries")]
 mod tpch;
 mod transfer;
 mod usage;
-mod wfformat;
 mod wire;
 
 use measure::BenchPlan;
@@ -61,36 +59,6 @@ struct BenchOptions {
 enum BenchCommand {
     /// Measure task graphs of no-ops, the round trip of a single task, and the scheduler alone.
     Tasks(CommonOptions),
-    /// Measure METG(50%) of Task Bench's dependence patterns: the smallest task size with 50% efficiency.
-    Taskbench {
-        /// The number of columns of the graphs, which is the number of tasks that may run at the same time.
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
-        width: Option<u32>,
-
-        /// The number of rows of the graphs. The tasks of a row take outputs of the row before.
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
-        steps: Option<u32>,
-
-        #[command(flatten)]
-        common: CommonOptions,
-    },
-    /// Replay a workflow of WfCommons as a graph of tasks, with its run times and output sizes, scaled.
-    Wfformat {
-        /// The workflow in WfFormat: JSON of the schemas 1.0 to 1.6.
-        #[arg(value_name = "FILE")]
-        file: PathBuf,
-
-        /// The factor for run times. By default all tasks together take 4 s, or 1 s with --quick.
-        #[arg(long, value_name = "X", value_parser = parse_scale, allow_negative_numbers = true)]
-        scale: Option<f64>,
-
-        /// The factor for output sizes. The default is 1, or less if all outputs together would have more than 64 MB.
-        #[arg(long, value_name = "X", value_parser = parse_scale, allow_negative_numbers = true)]
-        bytes_scale: Option<f64>,
-
-        #[command(flatten)]
-        common: CommonOptions,
-    },
     /// Measure how long a job stalls when its scheduler, a worker or both are killed, or its scheduler is suspended.
     Failover(CommonOptions),
     /// Measure the transfer of a large value from one worker to another.
@@ -287,16 +255,10 @@ impl CommonOptions {
     }
 }
 
-/// Parses a factor, which is finite and not negative.
-fn parse_scale(text: &str) -> Result<f64, String> {
-    let scale = text.parse::<f64>().map_err(|error| error.to_string())?;
-    if scale.is_finite() && scale >= 0.0 { Ok(scale) } else { Err("it must be finite and not negative".to_owned()) }
-}
-
 /// Parses a scale factor. Below 0.001 some tables would have no rows.
 #[cfg(feature = "queries")]
 fn parse_scale_factor(text: &str) -> Result<f64, String> {
-    let factor = parse_scale(text)?;
+    let factor = text.parse::<f64>().map_err(|error| error.to_string())?;
     if (0.001..=1000.0).contains(&factor) { Ok(factor) } else { Err("it must be from 0.001 to 1000".to_owned()) }
 }
 
@@ -334,15 +296,6 @@ fn run(command: BenchCommand) -> anyhow::Result<bool> {
         BenchCommand::Actors(common) => (common, actors::run(&common.plan("actors"), &common.peer, report_to)),
         BenchCommand::Entities(common) => (common, entities::run(&common.plan("entities"), &common.peer, report_to)),
         BenchCommand::Tasks(common) => (common, tasks::run(&common.plan("tasks"), &common.peer, report_to)),
-        BenchCommand::Taskbench { width, steps, common } => {
-            let size = taskbench::GridSize { width: *width, steps: *steps };
-            (common, taskbench::run(&common.plan("taskbench"), size, &common.peer, report_to))
-        }
-        BenchCommand::Wfformat { file, scale, bytes_scale, common } => {
-            let (file, scale, bytes_scale) = (file.clone(), *scale, *bytes_scale);
-            let instance = wfformat::Instance { file, scale, bytes_scale };
-            (common, wfformat::run(&common.plan("wfformat"), &instance, &common.peer, report_to))
-        }
         #[cfg(feature = "arrays")]
         BenchCommand::Array(common) => (common, array::run(&common.plan("array"), &common.peer, report_to)),
         BenchCommand::Python(common) => (common, python::run(&common.plan("python"), &common.peer, report_to)),
@@ -414,17 +367,8 @@ mod tests {
     #[cfg(feature = "queries")]
     fn a_scale_factor_has_bounds() {
         assert_eq!(parse_scale_factor("0.01"), Ok(0.01));
-        assert!(parse_scale_factor("0").is_err() && parse_scale_factor("1e6").is_err());
-    }
-
-    #[test]
-    fn a_scale_is_finite_and_not_negative() {
-        assert_eq!(parse_scale("0.001"), Ok(0.001));
-        assert_eq!(parse_scale("0"), Ok(0.0));
-        for text in ["-1", "inf", "NaN", "1,5", ""] {
-            assert!(parse_scale(text).is_err(), "{text}");
+        for text in ["0", "1e6", "-1", "inf", "NaN", "1,5", ""] {
+            assert!(parse_scale_factor(text).is_err(), "{text}");
         }
-        let error = BenchOptions::try_parse_from(["bench", "wfformat", "w.json", "--scale", "-1"]).unwrap_err();
-        assert!(error.to_string().contains("it must be finite and not negative"), "{error}");
     }
 }

@@ -153,7 +153,6 @@ const SCRIPTS: &[(&str, &str)] = &[
     ("tpch_dask.py", include_str!("../../peers/tpch_dask.py")),
     ("tpch_duckdb.py", include_str!("../../peers/sql_duckdb.py")),
     ("tpch_polars.py", include_str!("../../peers/sql_polars.py")),
-    ("taskbench_dask.py", include_str!("../../peers/taskbench_dask.py")),
     ("tasks_dask.py", include_str!("../../peers/tasks_dask.py")),
     ("tasks_hyperqueue.py", include_str!("../../peers/tasks_hyperqueue.py")),
     ("tasks_ray.py", include_str!("../../peers/tasks_ray.py")),
